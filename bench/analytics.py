@@ -15,7 +15,10 @@ import sys
 import time
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
-sys.path[:0] = [str(ROOT / ".venv/hosts/1.5.5"), str(ROOT / "sql-tests/support")]
+sys.path.insert(0, str(ROOT / "sql-tests/support"))
+from hosts import PACKAGE
+
+sys.path.insert(0, str(PACKAGE))
 import duckdb
 
 from lake_catalog import DIST, TOOLS, open_store
@@ -108,7 +111,7 @@ def report_controls(in_sqlite):
             duck.execute(f"USE {database}")
             report_tables(duck, control, in_sqlite)
 
-        # A mirror deletes these statistics. DuckLake caches them, so the lake is attached again.
+        # A mirror may delete these statistics. DuckLake caches them, so the lake is attached again.
         duck.execute("""DELETE FROM __ducklake_metadata_lake.main.ducklake_table_column_stats;
             USE control; DETACH lake; ATTACH 'ducklake:control.ducklake' AS lake; USE lake""")
         report_tables(duck, "plain DuckLake without statistics", in_sqlite)
@@ -123,7 +126,8 @@ def report_queries(duck):
 
 The tables have {FACTS:,} facts and {CUSTOMERS:,} customers, and nothing writes to them. SQLite reads a
 cached plain file. Plain DuckDB and plain DuckLake have copies of it from `CREATE TABLE AS`, without Maniac.
-The plain lake is measured again without its table-wide column statistics, which a mirror's lake lacks.
+The plain lake is measured again without its table-wide column statistics, which a mirror deletes
+if DuckDB 1.5 can read its lake.
 Times are medians of {SQLITE_RUNS} runs in SQLite and of {DUCKDB_RUNS} in DuckDB, and the results agree.
 
 | tables | query | SQLite, ms | DuckDB, ms | speed |\n|---|---|--:|--:|--:|""")

@@ -17,6 +17,7 @@ import tempfile
 import time
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent / "sql-tests/support"))
+from hosts import PACKAGE
 from lake_catalog import DIST, TOOLS, open_store  # noqa: E402
 
 SCALE = int(os.environ.get("MANIAC_BENCH_SCALE", 1))
@@ -105,7 +106,7 @@ def start_cluster(nodes, script=SCHEMA):
 
 def attach(mirror, source, schema="shop"):
     global duck
-    sys.path.insert(0, str(TOOLS.parent / "hosts/1.5.5"))
+    sys.path.insert(0, str(PACKAGE))
     import duckdb
 
     database, options = MIRRORS[mirror]

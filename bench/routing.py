@@ -20,7 +20,7 @@ CUSTOMERS, QUERIES = ORDERS // 20, 200
 # A process remembers the times of a query, so each round spells its queries differently.
 ROUNDS = ["select", "Select", "sELECT"]
 
-sys.path[:0] = [str(ROOT / ".venv/hosts/1.5.5"), str(ROOT / "clients/python")]
+sys.path[:0] = [str(ROOT / ".venv/hosts/2.0.0"), str(ROOT / "clients/python")]
 import duckdb
 import sqlite_maniac
 

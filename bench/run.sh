@@ -4,7 +4,7 @@
 # Runs the named benchmarks, or the usual ones, on a release build. Each writes
 # bench/results/NAME.md. The published figures are then generated from those files. Three long
 # ones run only if they are named: routing, lake_scale, and aged_lake, which first runs a lake
-# for MANIAC_MINUTES=130.
+# for MANIAC_MINUTES=130. A name that ends with _1_5 runs its benchmark in DuckDB 1.5.
 #
 # MANIAC_BENCH_SCALE=10 does a tenth of the work. --no-build measures whatever dist/ holds, for
 # example after `make optimized-duckdb`. Such results go to target/bench/quick/, and are not published.
@@ -13,7 +13,8 @@ cd "$(dirname "$0")/.."
 work=$PWD/target/bench out=bench/results build=release failed=
 [ "${1:-}" != --no-build ] || { out=$work/quick build= && shift; }
 [ "${MANIAC_BENCH_SCALE:-1}" = 1 ] || out=$work/quick
-[ $# -gt 0 ] || set -- pipeline analytics shapes commits speedtest1 follow large_file running_costs cold_reads \
+[ $# -gt 0 ] || set -- pipeline pipeline_1_5 analytics analytics_1_5 \
+    shapes commits speedtest1 follow large_file running_costs cold_reads \
     reports regions tpc_views merges migrations temporary_branches deployment
 mkdir -p "$out" "$work"
 make --no-print-directory setup-bench $build
@@ -46,6 +47,10 @@ git diff --quiet HEAD -- '*.rs' '*Cargo.*' 2>/dev/null || commit="$commit with c
 cpu=$(sed -n 's/^model name[^:]*: //p' /proc/cpuinfo | head -1)
 
 for name; do
+    case $name in
+    *_1_5) export MANIAC_HOST=1.5.5 && tools=.venv/tools-1.5.5 ;;
+    *) unset MANIAC_HOST && tools=.venv/tools ;;
+    esac
     # The sqlite3 module of Debian's Python can load extensions. Only .venv has APSW.
     python=${MANIAC_PYTHON:-/usr/bin/python3}
     [ "$name" != tpc_views ] || python=.venv/bin/python
@@ -58,13 +63,13 @@ for name; do
         data=$(mktemp -d "$work/data-XXXXXX")
     fi
     load=$(cut -d' ' -f1 /proc/loadavg) began=$(date +%s)
-    if install_peer "$name" && report=$("$python" "bench/$name.py" "$PWD/dist/maniac" "$data"); then
+    if install_peer "$name" && report=$("$python" "bench/${name%_1_5}.py" "$PWD/dist/maniac" "$data"); then
         tee "$out/$name.md" <<EOF
 $report
 
 - Commit: $commit, $(date -u +%Y-%m-%d)
 - Profile: ${build:-unknown}
-- Machine: $(nproc) cores (${cpu:-unknown}), Linux $(uname -r), SQLite $(sqlite3 --version | cut -d' ' -f1), DuckDB $(.venv/tools/duckdb --version | cut -d' ' -f1)
+- Machine: $(nproc) cores (${cpu:-unknown}), Linux $(uname -r), SQLite $(sqlite3 --version | cut -d' ' -f1), DuckDB $($tools/duckdb --version | cut -d' ' -f1)
 - Duration: $(($(date +%s) - began)) s, from a load average of $load
 EOF
     else

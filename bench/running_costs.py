@@ -18,6 +18,7 @@ import tempfile
 import time
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent / "sql-tests/support"))
+from hosts import PACKAGE
 from lake_catalog import DIST, TOOLS, open_store
 
 MANIAC = DIST / "bin/maniac"
@@ -131,7 +132,7 @@ def sell(db, shops):
 def attach(options):
     """Starts a mirror in this process, and returns the id of the process."""
     global duck
-    sys.path.insert(0, str(TOOLS.parent / "hosts/1.5.5"))
+    sys.path.insert(0, str(PACKAGE))
     import duckdb
 
     duck = duckdb.connect("mirror.duckdb", config={"allow_unsigned_extensions": "true"})

@@ -22,7 +22,7 @@ TRANSACTIONS = 21
 os.environ.update(
     DIST=str(EXTENSION.parent), DUCKLAKE=str(ROOT / ".venv/tools/ducklake.duckdb_extension")
 )
-sys.path[:0] = [str(ROOT / ".venv/hosts/1.5.5"), str(ROOT / "sql-tests/support")]
+sys.path[:0] = [str(ROOT / ".venv/hosts/2.0.0"), str(ROOT / "sql-tests/support")]
 import apsw
 import duckdb
 

@@ -24,7 +24,8 @@ from cli import Shell
 from trino_cluster import TrinoCluster
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
-TOOLS = ROOT / ".venv/tools"
+# Only this version of DuckDB has TPC-H.
+TOOLS = ROOT / ".venv/tools-1.5.5"
 SCALE_FACTOR = 0.01
 KEYS = {
     "region": "r_regionkey",

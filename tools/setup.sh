@@ -27,8 +27,10 @@ RUNTIME_VERSIONS="bun@1.5.0 deno@2.9.6"
 TRINO_VERSION=434
 RUFF_VERSION=0.17.8
 ACTIONLINT_VERSION=1.7.12
-DUCKDB_VERSION=1.5.5
-# The newest DuckDB that the extension must refuse, and the newest two.
+DUCKDB_VERSION=2.0.0
+# The other DuckDB that has a DuckLake. It alone has Quack and TPC-H.
+OLD_DUCKDB_VERSION=1.5.5
+# The newest DuckDB that the extension must refuse, and the newest of each supported series.
 OTHER_DUCKDB_VERSIONS="1.4.4 1.5.6 2.0.1"
 
 case ${1:-} in
@@ -71,7 +73,8 @@ pins() {
     ruff) echo "$RUFF_VERSION" ;;
     actionlint) echo "$ACTIONLINT_VERSION" ;;
     plots) cat bench/requirements.txt ;;
-    shell | duckdb | quack | arm) echo "$DUCKDB_VERSION" ;;
+    shell | arm) echo "$DUCKDB_VERSION" ;;
+    duckdb) echo "$DUCKDB_VERSION $OLD_DUCKDB_VERSION" ;;
     other_duckdbs | newest_shell) echo "$OTHER_DUCKDB_VERSIONS" ;;
     libsqlite3) cc -print-file-name=libsqlite3.so.0 ;;
     node) cat tools/requirements/node.txt tools/requirements/node/package-lock.json ;;
@@ -105,16 +108,27 @@ conda_host() {
     micromamba create -q -y -p "$directory" -c conda-forge "$@"
 }
 
+# pip_tools FOLDER NAME ARGUMENTS...: installs wheels as `pip_host` does, and links their shell,
+# extensions and data into .venv/FOLDER. The wheels' own command `duckdb` starts the shell as a
+# child, which a test could not kill.
+pip_tools() {
+    links=.venv/$1
+    shift
+    pip_host "$@"
+    mkdir -p "$links"
+    find "$PWD/.venv/hosts/$1" -path '*/duckdb_cli/duckdb' -exec chmod +x {} +
+    find "$PWD/.venv/hosts/$1" \( -path '*/duckdb_cli/duckdb' -o -name '*.duckdb_extension' -o -name flights.csv.zip \) \
+        -exec ln -sf {} "$links" \;
+}
+
 install_shell() {
     [ -x .venv/bin/pip ] || python3 -m venv .venv
-    pip "duckdb-cli==$DUCKDB_VERSION"
-    .venv/bin/python tools/link_tools.py .venv/tools
+    pip_tools tools main_shell "duckdb-cli==$DUCKDB_VERSION"
 }
 
 install_demo() {
     pip setuptools==80.9.0
-    pip --no-build-isolation -r tools/requirements/demo.txt
-    .venv/bin/python tools/link_tools.py .venv/tools
+    pip_tools tools demo --no-build-isolation -r tools/requirements/demo.txt
 }
 
 install_nextest() {
@@ -138,20 +152,13 @@ install_suites() {
     tar -xzf .venv/hosts/suites/django-*.tar.gz -C .venv/hosts/suites
 }
 
-install_test() {
-    pip -r tools/requirements/test.txt
-    .venv/bin/python tools/link_tools.py .venv/tools
-}
-
-install_quack() {
-    pip "duckdb-extension-quack==$DUCKDB_VERSION"
-    .venv/bin/python tools/link_tools.py .venv/tools
-}
-
+install_test() { pip -r tools/requirements/test.txt; }
+install_extensions() { pip_tools tools extensions -r tools/requirements/extensions.txt; }
+install_old_tools() { pip_tools "tools-$OLD_DUCKDB_VERSION" old_tools -r tools/requirements/old_tools.txt; }
 install_ruff() { pip "ruff==$RUFF_VERSION"; }
 install_mypy() { pip -r tools/requirements/mypy.txt; }
 install_actionlint() { conda_host actionlint "actionlint=$ACTIONLINT_VERSION"; }
-install_duckdb() { pip_host "$DUCKDB_VERSION" "duckdb==$DUCKDB_VERSION"; }
+install_duckdb() { for version in $(pins duckdb); do pip_host "$version" "duckdb==$version"; done; }
 install_newest_shell() {
     pip_host shell "duckdb-cli==${OTHER_DUCKDB_VERSIONS##* }"
     chmod +x .venv/hosts/shell/duckdb_cli/duckdb
@@ -266,9 +273,10 @@ if [ $level -ge 3 ]; then
         component nextest "cargo-nextest $NEXTEST_VERSION (compiled from source, which takes some minutes)"
 fi
 if [ $level -ge 4 ]; then
-    component test "apsw and five DuckDB extensions"
-    component duckdb "DuckDB for Python ($DUCKDB_VERSION)"
-    component quack "Quack, DuckDB's client-server protocol"
+    component test "apsw"
+    component extensions "three more extensions of DuckDB"
+    component old_tools "the shell of DuckDB $OLD_DUCKDB_VERSION and its extensions"
+    component duckdb "DuckDB for Python ($(pins duckdb))"
     component iceberg "PyIceberg"
     component s3 "moto, an S3 server"
     [ "$system" = Darwin ] || component libsqlite3 "a link to the system's SQLite library"
@@ -311,7 +319,8 @@ if [ $level -ge 6 ]; then
     component runtimes "Bun and Deno"
 fi
 if [ "$1" = trino ]; then
-    component test "apsw and five DuckDB extensions"
+    component test "apsw"
+    component old_tools "the shell of DuckDB $OLD_DUCKDB_VERSION and its extensions"
     component trino "Trino $TRINO_VERSION and Java (1.4 GB)"
 fi
 if [ "$1" = spark ]; then

@@ -27,7 +27,7 @@ PROGRAMS='test(/^(cluster::cluster_deploys|follow::followed_programs|merge::undo
   | test(/^mirror::(geopackages::|jobs::node_)/)
   | test(/^(remote::ownership::pocketbase_|store::forks::gunicorn)/)
   | test(/^views::(routed_reports|routing)::(django_|node|sqlalchemy_)/)'
-NUMBERED_SHARDS=6
+NUMBERED_SHARDS=10
 
 shards() { seq $NUMBERED_SHARDS && echo programs; }
 [ "$1" != shards ] || { shards; exit; }

@@ -100,6 +100,8 @@ def kafka(transaction_version):
 
 
 LONG = "MANIAC_STEPS=60"
+OLD_FORMAT = "MANIAC_LAKE_FORMAT=1.0"
+OLD_HOST = "MANIAC_HOST=1.5.5"
 BUCKETS = "(buckets|bucket_replicas|bucket_writers|partial_stores)::"
 S3S_FS = f"cargo install --locked --quiet --debug --root '{TARGET}/s3s-fs' s3s-fs@0.14.1 --features binary"
 MINIO = ROOT / ".venv/hosts/minio"
@@ -255,6 +257,14 @@ SUITES = {
     "lake_costs": sql("lake_costs::|lake_files::sizes_"),
     "lake_maintenance": sql("lake_maintenance::"),
     "lake_pairs": sql("(combinations|form_changes)::all_pairs_"),
+    "lake_pairs_1_0": sql("combinations::all_pairs_", OLD_FORMAT),
+    "lake_snapshots_1_0": sql("lake_snapshots::.*random_", OLD_FORMAT, max_scale=4, STEPS=90),
+    "lake_pairs_1_5": sql("(combinations|form_changes)::all_pairs_", OLD_HOST),
+    "lake_snapshots_1_5": sql("lake_snapshots::.*random_", OLD_HOST, max_scale=4, STEPS=90),
+    "mirror_histories_1_5": sql("(mirror|mapped)_histories::", f"{LONG} {OLD_HOST}", CASES=1),
+    "mirror_kills_1_5": sql(
+        "mirror_kills::.*(through_kills|batches)", OLD_HOST, max_scale=8, ROUNDS=6
+    ),
     "lake_triples": sql("combinations::random_", max_scale=16, CASES=4),
     "form_changes": sql("form_changes::random_", max_scale=16, CASES=12),
     "jobs_file": sql("nightly_jobs::random_nights_of_a_file", max_scale=4, NIGHTS=100),

@@ -38,7 +38,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        shard: [1, 2, 3, 4, 5, 6, programs]
+        shard: [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, programs]
     steps:
       - uses: actions/checkout@v5
       - uses: ./.github/actions/setup

@@ -1,8 +1,8 @@
 //! Every .slt file in this crate, one test each, named by folder and file: `vfs/transactions`.
 //!
-//! Every file of `lake/` runs with the default lake. The three other lakes run a sample, which
+//! Every file of `lake/` runs with the default lake. The other lakes run a sample, which
 //! `MANIAC_SEED` shifts, and the other catalogs also run `OF_CATALOGS`. With `MANIAC_STRIDE=1`, all
-//! lakes run all files.
+//! lakes run all files. The folders about mirrors also run in DuckDB 1.5.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -22,6 +22,15 @@ const CONFIGS: &[(Config, &[&str])] = &[
     (Config::S3_DATA, &["lake"]),
     (Config::LAKE_SINK, &["sinks"]),
     (Config::TIERED_SINK, &["sinks"]),
+    (Config::OLD_FORMAT, &["lake"]),
+    (
+        Config::OLD_HOST,
+        &["lake", "mirror", "sinks", "tiers", "views"],
+    ),
+    (Config::OLD_HOST_SQLITE_CATALOG, &["lake"]),
+    (Config::OLD_HOST_POSTGRES_CATALOG, &["lake"]),
+    (Config::OLD_HOST_LAKE_SINK, &["sinks"]),
+    (Config::OLD_HOST_TIERED_SINK, &["sinks"]),
 ];
 
 /// The files of `lake/` that are about what differs between catalogs. All catalogs run them.
@@ -51,7 +60,6 @@ fn main() -> ExitCode {
         "no .slt files under {}",
         folder.display()
     );
-    let tools = Tools::find();
     let mut trials = Vec::new();
     let stride = number("MANIAC_STRIDE", 12) as usize;
     let seed = number("MANIAC_SEED", 0) as usize;
@@ -69,12 +77,12 @@ fn main() -> ExitCode {
                 || (index + turn + seed).is_multiple_of(stride)
         };
         let due = files.iter().filter(wanted).enumerate().filter(is_due);
-        trials.extend(due.map(|(_, file)| trial(config, folder, file, &tools)));
+        trials.extend(due.map(|(_, file)| trial(config, folder, file)));
     }
     libtest_mimic::run(&arguments, trials).exit_code()
 }
 
-fn trial(config: &'static Config, folder: &Path, file: &Path, tools: &Tools) -> Trial {
+fn trial(config: &'static Config, folder: &Path, file: &Path) -> Trial {
     let name = file
         .strip_prefix(folder)
         .expect("found under it")
@@ -87,7 +95,7 @@ fn trial(config: &'static Config, folder: &Path, file: &Path, tools: &Tools) -> 
         format!("{}/{name}", config.name)
     };
     let file = file.to_path_buf();
-    let tools = tools.clone();
+    let tools = config.host.map_or_else(Tools::find, Tools::of_host);
     Trial::test(name, move || {
         run_file(&file, &tools, config).map_err(Into::into)
     })

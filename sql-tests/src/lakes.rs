@@ -22,6 +22,8 @@ pub enum Lake {
     File,
     /// The catalog in a SQLite file.
     Sqlite,
+    /// The catalog in a SQLite file, with the format that DuckDB 1.5 can read.
+    SqliteOfOldFormat,
     /// The catalog in a PostgreSQL server.
     Postgres,
     /// The data in a bucket.
@@ -60,6 +62,9 @@ impl Lake {
                  META_BUSY_TIMEOUT 5000)",
                 load("sqlite_scanner")
             ),
+            Lake::SqliteOfOldFormat => Lake::Sqlite
+                .attach(tools, name)?
+                .replace(data, &format!("{data}, DUCKLAKE_VERSION '1.0'")),
             Lake::Postgres => {
                 let directory = &started(&POSTGRES, start_postgres)?.address;
                 let database = format!("lake{name}");

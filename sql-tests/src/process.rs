@@ -74,6 +74,8 @@ impl Process {
             .env("TZ", "UTC")
             // A line on standard error counts as the failure of a statement.
             .env("MANIAC_LOG", "off")
+            // The shell of DuckDB 2.0 would print a hint about that mode after an error.
+            .env("DUCKDB_AGENT_MODE", "0")
             .envs(variables.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

@@ -8,17 +8,17 @@ use std::process::{Command, Output};
 use tempfile::TempDir;
 
 use crate::dice::{is_torture, sample};
-use crate::tools::workspace_root;
+use crate::tools::{MAIN_HOST, OLD_HOST, workspace_root};
 use crate::{Kind, Session, Tools};
 
-/// Every version that the tests run in, as `tools/setup.sh` pins them. The packages of DuckLake end
-/// at the first.
-pub const VERSIONS: [&str; 3] = [WITH_DUCKLAKE, "1.5.6", "2.0.1"];
-pub const WITH_DUCKLAKE: &str = "1.5.5";
+/// Every version that the tests run in, as `tools/setup.sh` pins them.
+pub const VERSIONS: [&str; 4] = [OLD_HOST, "1.5.6", "2.0.1", MAIN_HOST];
+/// The versions for which DuckLake has a package.
+pub const WITH_DUCKLAKE: [&str; 2] = [OLD_HOST, MAIN_HOST];
 
-/// Returns the oldest and the newest of [`VERSIONS`], and in `make torture` also the one between.
+/// Returns the oldest and the newest of [`VERSIONS`], and in `make torture` also those between.
 pub fn sampled_versions() -> impl Iterator<Item = &'static str> {
-    sample(2, [VERSIONS[0], VERSIONS[2], VERSIONS[1]])
+    sample(2, [VERSIONS[0], VERSIONS[2], VERSIONS[1], VERSIONS[3]])
 }
 
 const STORE: &str = "file:shop.maniac?vfs=maniac";
@@ -109,7 +109,7 @@ impl Host {
             .env("TZ", "UTC")
             .env("MANIAC_LOG", "off")
             .env("DIST", &self.tools.dist)
-            .env("DUCKLAKE", &self.tools.ducklake)
+            .env("DUCKLAKE", Tools::of_host(version).ducklake)
             .env("SQLITE", &self.tools.sqlite3)
             .output()
             .expect("python starts")

@@ -13,6 +13,7 @@ use crate::repairs::REPAIR_LOG;
 use crate::session::Failure;
 use crate::step::Sessions;
 use crate::tools::Tools;
+use crate::tools::{OLD_HOST, host};
 use crate::value::Column;
 
 /// The connection of a record that names none.
@@ -33,6 +34,8 @@ pub struct Config {
     pub lake: Lake,
     /// The sink that the files of `slt/sinks` test.
     pub sink: TestedSink,
+    /// The version of DuckDB, unless `MANIAC_HOST` selects it.
+    pub host: Option<&'static str>,
 }
 
 /// The values of the variables by which one file tests any sink. Its mirror is called `shop`.
@@ -58,6 +61,7 @@ impl Config {
             schema: "olap.shop",
             wait: "CALL maniac_wait('shop')",
         },
+        host: None,
     };
     pub const LAKE_SINK: Self = Self {
         name: "lake-sink",
@@ -85,6 +89,7 @@ impl Config {
     };
     pub const SQLITE_CATALOG: Self = Self {
         name: "sqlite-catalog",
+        labels: &["sqlite-catalog"],
         lake: Lake::Sqlite,
         ..Self::DEFAULT
     };
@@ -98,6 +103,26 @@ impl Config {
         lake: Lake::S3,
         ..Self::DEFAULT
     };
+    pub const OLD_FORMAT: Self = Self {
+        name: "format-1.0",
+        lake: Lake::SqliteOfOldFormat,
+        ..Self::SQLITE_CATALOG
+    };
+    pub const OLD_HOST: Self = Self::DEFAULT.in_old_host("duckdb-1.5");
+    pub const OLD_HOST_SQLITE_CATALOG: Self =
+        Self::SQLITE_CATALOG.in_old_host("sqlite-catalog-1.5");
+    pub const OLD_HOST_POSTGRES_CATALOG: Self =
+        Self::POSTGRES_CATALOG.in_old_host("postgres-catalog-1.5");
+    pub const OLD_HOST_LAKE_SINK: Self = Self::LAKE_SINK.in_old_host("lake-sink-1.5");
+    pub const OLD_HOST_TIERED_SINK: Self = Self::TIERED_SINK.in_old_host("tiered-sink-1.5");
+
+    const fn in_old_host(self, name: &'static str) -> Self {
+        Self {
+            name,
+            host: Some(OLD_HOST),
+            ..self
+        }
+    }
 }
 
 /// Runs a file in a fresh temporary directory, which `MANIAC_SLT_KEEP=1` keeps after a failure.
@@ -195,6 +220,9 @@ impl Script {
                         .zip(expected)
                         .all(|(actual, expected)| actual.satisfies(expected)))
         });
+        if self.config.host.unwrap_or_else(host) == OLD_HOST {
+            runner.add_label("duckdb-1.5");
+        }
         for label in self.config.labels.iter().chain([&self.config.name]) {
             runner.add_label(label);
         }

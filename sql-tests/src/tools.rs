@@ -3,6 +3,20 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+/// The version of DuckDB in which the tests run, unless they or `MANIAC_HOST` select another.
+pub const MAIN_HOST: &str = "2.0.0";
+/// The other version with a shell and extensions. It alone has Quack and TPC-H.
+pub const OLD_HOST: &str = "1.5.5";
+
+/// Returns the version of DuckDB that `MANIAC_HOST` selects.
+pub fn host() -> &'static str {
+    match std::env::var("MANIAC_HOST").as_deref() {
+        Err(_) | Ok("" | MAIN_HOST) => MAIN_HOST,
+        Ok(OLD_HOST) => OLD_HOST,
+        Ok(other) => panic!("MANIAC_HOST must be {MAIN_HOST} or {OLD_HOST}, and is {other}"),
+    }
+}
+
 /// The programs and files that a test run needs. Each has an environment variable that overrides
 /// its place.
 #[derive(Debug, Clone)]
@@ -16,11 +30,22 @@ pub struct Tools {
     /// `MANIAC_DIST`: the folder with `maniac.so` and `maniac.duckdb_extension`; else `dist/` of
     /// this checkout.
     pub dist: PathBuf,
+    /// The folder in which `make setup` has linked the host's shell and extensions.
+    pub folder: PathBuf,
 }
 
 impl Tools {
     pub fn find() -> Self {
+        Self::of_host(host())
+    }
+
+    /// Like [`Tools::find`], with the shell and the extensions of [`MAIN_HOST`] or [`OLD_HOST`].
+    pub fn of_host(host: &str) -> Self {
         let root = workspace_root();
+        let folder = match host {
+            MAIN_HOST => root.join(".venv/tools"),
+            _ => root.join(format!(".venv/tools-{host}")),
+        };
         let locate = |variable: &str, default: PathBuf| {
             std::env::var_os(variable)
                 .map(PathBuf::from)
@@ -28,12 +53,10 @@ impl Tools {
         };
         Self {
             sqlite3: locate("MANIAC_SQLITE3", PathBuf::from("sqlite3")),
-            duckdb: locate("MANIAC_DUCKDB", root.join(".venv/tools/duckdb")),
-            ducklake: locate(
-                "MANIAC_DUCKLAKE",
-                root.join(".venv/tools/ducklake.duckdb_extension"),
-            ),
+            duckdb: locate("MANIAC_DUCKDB", folder.join("duckdb")),
+            ducklake: locate("MANIAC_DUCKLAKE", folder.join("ducklake.duckdb_extension")),
             dist: locate("MANIAC_DIST", root.join("dist")),
+            folder,
         }
     }
 
@@ -44,7 +67,7 @@ impl Tools {
 
     /// An extension of DuckDB's own that `make setup` linked.
     pub fn duckdb_tool(&self, name: &str) -> PathBuf {
-        workspace_root().join(format!(".venv/tools/{name}.duckdb_extension"))
+        self.folder.join(format!("{name}.duckdb_extension"))
     }
 
     pub fn duckdb_extension(&self) -> PathBuf {

@@ -15,7 +15,8 @@ def case(function=None, **options):
     - `torture`: the reason why only `make torture` runs the case.
     - `needs`: a variable that names outside data. Without it, the case is skipped.
     - `python="venv"`: runs in the project's virtual environment, and not in the system's Python.
-    - `duckdb`: the version of the package `duckdb` that the case imports.
+    - `duckdb`: the version of the package `duckdb` that the case imports, or "host" for the one
+      that MANIAC_HOST selects. A version that has a shell also becomes the case's MANIAC_HOST.
     - `packages`: the folders of .venv/hosts/ from which the case imports, separated by spaces.
     - `stderr="empty"`: fails the case if it writes to standard error.
     - `server="s3"`: starts an S3 server, whose address is in S3_ADDRESS.

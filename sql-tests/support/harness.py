@@ -12,6 +12,8 @@ import sqlite3
 import subprocess
 import sys
 
+from hosts import TOOLS
+
 ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
 DIST = pathlib.Path(sys.argv[1]).parent
 MANIAC = DIST / "bin/maniac"
@@ -107,7 +109,7 @@ def duckdb(script, *arguments):
     """Starts DuckDB with the extension, and returns a function that runs SQL and returns CSV lines."""
     shell = subprocess.Popen(
         [
-            ROOT / ".venv/tools/duckdb",
+            TOOLS / "duckdb",
             "-batch",
             "-unsigned",
             "-bail",

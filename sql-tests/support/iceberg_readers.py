@@ -15,17 +15,18 @@ import warnings
 
 import apsw
 
+from hosts import PACKAGE, TOOLS
+
 ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
 DIST = pathlib.Path(sys.argv[1]).parent
 sys.path[:0] = [
-    str(ROOT / folder)
-    for folder in (".venv/hosts/iceberg", ".venv/hosts/sail", ".venv/hosts/1.5.5", "tools")
+    str(ROOT / folder) for folder in (".venv/hosts/iceberg", ".venv/hosts/sail", PACKAGE, "tools")
 ]
 warnings.filterwarnings("ignore", module="pyspark")
 
 from pyiceberg.catalog.rest import RestCatalog
 
-DUCKLAKE = f"LOAD '{ROOT}/.venv/tools/ducklake.duckdb_extension'"
+DUCKLAKE = f"LOAD '{TOOLS}/ducklake.duckdb_extension'"
 #: The statements that attach the lake. MANIAC_LAKE selects another catalog, or a bucket.
 LAKE = os.environ.get(
     "MANIAC_LAKE", f"{DUCKLAKE}; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'lake files')"

@@ -19,8 +19,8 @@ import tempfile
 import threading
 
 import polling
+from hosts import TOOLS
 
-TOOLS = pathlib.Path(__file__).resolve().parent.parent.parent / ".venv/tools"
 DIST = pathlib.Path(sys.argv[1]).parent
 
 # The servers must also stop if this program is terminated.
@@ -187,14 +187,21 @@ class SqlError(Exception):
 class DuckDB:
     """A DuckDB process with the lake attached as `lake`. Calling it runs SQL, and returns tuples.
 
-    `setup` is SQL that runs before the lake is attached.
+    `setup` is SQL that runs before the lake is attached. `tools` is the folder of the shell. In
+    DuckDB 2.0, MANIAC_LAKE_FORMAT selects the format of a new lake.
     """
 
     def __init__(
-        self, catalog, options="DATA_PATH 'files'", maniac=True, database=":memory:", setup=""
+        self,
+        catalog,
+        options="DATA_PATH 'files'",
+        maniac=True,
+        database=":memory:",
+        setup="",
+        tools=TOOLS,
     ):
         command = [
-            TOOLS / "duckdb",
+            tools / "duckdb",
             "-unsigned",
             "-init",
             "/dev/null",
@@ -214,11 +221,13 @@ class DuckDB:
         atexit.register(self.kill)
 
         scanner = "sqlite_scanner" if catalog.startswith("sqlite:") else "postgres_scanner"
-        extensions = [TOOLS / scanner, TOOLS / "ducklake"]
+        extensions = [tools / scanner, tools / "ducklake"]
         if maniac:
             extensions.append(DIST / "maniac")
         for extension in extensions:
             self(f"LOAD '{extension}.duckdb_extension'")
+        if version := os.environ.get("MANIAC_LAKE_FORMAT"):
+            self(f"SET ducklake_default_version = '{version}'")
         if setup:
             self(setup)
         self(f"ATTACH 'ducklake:{catalog}' AS lake ({options})")

@@ -11,11 +11,12 @@ import ssl
 import subprocess
 import urllib.parse
 
-from harness import ROOT, Service, connect
+from harness import Service, connect
+from hosts import TOOLS
 
 TOKEN = "0123456789abcdef0123"
 BEARER = {"Authorization": f"Bearer {TOKEN}"}
-LAKE = f"LOAD '{ROOT}/.venv/tools/ducklake.duckdb_extension'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')"
+LAKE = f"LOAD '{TOOLS}/ducklake.duckdb_extension'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')"
 Reply = collections.namedtuple("Reply", "status text headers")
 
 

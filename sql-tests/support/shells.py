@@ -2,7 +2,8 @@
 
 import subprocess
 
-from harness import DIST, ROOT
+from harness import DIST
+from hosts import TOOLS
 
 
 class Refusal(Exception):
@@ -49,7 +50,7 @@ def sqlite(name, parameters=""):
 def duckdb(database=":memory:"):
     load = f"LOAD '{DIST}/maniac.duckdb_extension'"
     return Shell(
-        ROOT / ".venv/tools/duckdb",
+        TOOLS / "duckdb",
         "-unsigned",
         "-no-init",
         "-list",

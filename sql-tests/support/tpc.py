@@ -2,9 +2,10 @@
 
 import csv
 import json
-import os
 import subprocess
 import tempfile
+
+from hosts import OLD_HOST, tools_of
 
 TPCH_KEYS = {
     "region": "r_regionkey",
@@ -20,7 +21,7 @@ TPCH_KEYS = {
 
 def generate(db, benchmark, scale):
     """Fills `db` with the tables of "tpch" or "tpcds", and returns the queries by their numbers."""
-    tools = os.path.dirname(os.environ["DUCKLAKE"])
+    tools = tools_of(OLD_HOST)
     with tempfile.TemporaryDirectory(dir=".") as directory:
         script = f"""LOAD '{tools}/{benchmark}.duckdb_extension';
             CALL {"dbgen" if benchmark == "tpch" else "dsdgen"}(sf = {scale});

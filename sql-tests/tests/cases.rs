@@ -9,8 +9,8 @@ use std::process::ExitCode;
 use libtest_mimic::{Arguments, Trial};
 use maniac_sql_tests::bucket::Bucket;
 use maniac_sql_tests::lakes::{Lake, s3};
-use maniac_sql_tests::python::run_case;
-use maniac_sql_tests::tools::python;
+use maniac_sql_tests::python::{WITH_DUCKLAKE, run_case};
+use maniac_sql_tests::tools::{host, python};
 use maniac_sql_tests::{Tools, workspace_root};
 
 /// A Python function that is a test.
@@ -92,19 +92,27 @@ impl Case {
                 variables.push((name, value.into()));
             }
         }
-        for folder in self.duckdb.iter().chain(&self.packages) {
+        let mut tools = Tools::find();
+        let mut folders = self.packages.clone();
+        if let Some(version) = &self.duckdb {
+            let version = if version == "host" { host() } else { version };
+            if WITH_DUCKLAKE.contains(&version) {
+                tools = Tools::of_host(version);
+                variables.push(("MANIAC_HOST", version.into()));
+            }
+            folders.insert(0, version.to_owned());
+            variables.push(("DUCKLAKE", tools.ducklake.clone().into()));
+        }
+        for folder in folders {
             // `run_case` joins all these values into one search path.
             variables.push(("PYTHONPATH", venv.join("hosts").join(folder).into()));
-        }
-        if self.duckdb.is_some() {
-            variables.push(("DUCKLAKE", Tools::find().ducklake.into()));
         }
         if self.needs_s3 || self.lake == Some(Lake::S3) {
             let (address, _bucket) = s3().unwrap();
             variables.push(("S3_ADDRESS", address.into()));
         }
         if let Some(lake) = self.lake {
-            let attach = lake.attach(&Tools::find(), Lake::next()).unwrap();
+            let attach = lake.attach(&tools, Lake::next()).unwrap();
             variables.push(("MANIAC_LAKE", attach.into()));
         }
         // Dropping the bucket removes its credentials, so keep it until the case has ended.

@@ -162,7 +162,7 @@ class Wheel(Environment):
     def test_the_extra_supplies_duckdb(self):
         self.sh("maniac sql s.maniac --create 'CREATE TABLE t AS SELECT 7 AS x'")
         query = "PATH=/none venv/bin/maniac query s.maniac 'SELECT x FROM t'"
-        self.assertIn("the wheel's extra `duckdb`", self.sh(query, code=1))
+        self.assertIn("the wheel's extra `duckdb2`", self.sh(query, code=1))
         wheel = next(PACKAGES.glob("*.whl"))
         pip = [sys.executable, "-m", "pip", "--python", self.home / "venv/bin/python"]
         subprocess.run([*pip, "install", "-q", f"{wheel}[duckdb]"], check=True)

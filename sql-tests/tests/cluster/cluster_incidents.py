@@ -28,6 +28,7 @@ from example_cluster import (
     store,
 )
 from harness import DIST, ROOT, maniac, maniac_json
+from hosts import TOOLS
 from polling import eventually
 
 MB = 1_000_000
@@ -98,7 +99,7 @@ class Site(Cluster):
 
 
 def in_duckdb(script):
-    command = [ROOT / ".venv/tools/duckdb", "-unsigned", "-csv", "-noheader", "mirror.duckdb"]
+    command = [TOOLS / "duckdb", "-unsigned", "-csv", "-noheader", "mirror.duckdb"]
     return subprocess.run([*command, "-c", script], capture_output=True, text=True)
 
 

@@ -19,6 +19,7 @@ import time
 from cases import case, run_case
 from example_cluster import NAMES, Cluster, await_problem, commit, open_node, problem, query, store
 from harness import DIST, ROOT, connect, duckdb, fails, maniac, maniac_json, value
+from hosts import TOOLS
 from polling import eventually
 from wide_network import Network
 
@@ -120,7 +121,7 @@ def no_copy_of_a_node_silently_lacks_commits():
         fails(lambda: db.backup(connect("api.db"), pages=1), "disk I/O error")
     scan = f"SELECT n FROM maniac_scan('{store('c')}', 'counter'"
     command = [
-        ROOT / ".venv/tools/duckdb",
+        TOOLS / "duckdb",
         "-unsigned",
         "-cmd",
         f"LOAD '{DIST}/maniac.duckdb_extension'",

@@ -5,7 +5,8 @@ import pathlib
 import subprocess
 
 from cases import case, run_case
-from harness import ROOT, duckdb, maniac, maniac_json
+from harness import duckdb, maniac, maniac_json
+from hosts import TOOLS
 from polling import eventually
 from repairs import assert_repaired
 
@@ -56,7 +57,7 @@ def an_attach_repairs_large_tables_and_views_in_the_background():
 @case
 def smoke_a_query_rebuilds_its_cache_unless_it_is_proved_unchanged():
     # The wrapper records whether the command lets the attach compare the tables.
-    shell = ROOT / ".venv/tools/duckdb"
+    shell = TOOLS / "duckdb"
     wrapper = pathlib.Path("duckdb").absolute()
     wrapper.write_text(f'#!/bin/sh\necho $MANIAC_COMPARE_AT_ATTACH >comparison\nexec {shell} "$@"')
     wrapper.chmod(0o755)

@@ -14,6 +14,7 @@ import urllib.parse
 from cases import case, run_case
 from following import create
 from harness import DIST, MANIAC, ROOT, Service, connect, duckdb, maniac, maniac_json, value
+from hosts import TOOLS
 from monitored import (
     BEARER,
     LAKE,
@@ -47,7 +48,7 @@ def refusal(sql):
     """Returns what DuckDB prints for a script that fails."""
     script = f"LOAD '{DIST}/maniac.duckdb_extension'; {sql}"
     done = subprocess.run(
-        [ROOT / ".venv/tools/duckdb", "-unsigned", "-init", "/dev/null", "-c", script],
+        [TOOLS / "duckdb", "-unsigned", "-init", "/dev/null", "-c", script],
         capture_output=True,
         text=True,
     )

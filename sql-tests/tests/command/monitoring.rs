@@ -5,7 +5,7 @@ use maniac_sql_tests::python::{Host, VERSIONS, prints};
 #[test]
 fn a_server_ends_with_its_database_and_its_process() {
     const SCRIPT: &str = "
-import http.client, threading
+import http.client
 def start():
     con = connect('olap.db')
     con.execute(\"CALL maniac_attach('shop.maniac')\")
@@ -23,8 +23,10 @@ con.close()
 while scrape(address) is not None:
     pass
 con, address = start()
-threading.Thread(target=lambda: [scrape(address) for _ in iter(int, 1)], daemon=True).start()
-print(scrape(address) is not None)
+# Another process scrapes until the server has ended.
+scraping = 'import sys, urllib.request as r\\nwhile True: r.build_opener(r.ProxyHandler({})).open(sys.argv[1]).read(); print(flush=True)'
+scraper = subprocess.Popen([sys.executable, '-c', scraping, f'http://{address}/metrics'], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
+print(scraper.stdout.readline() != b'' and scrape(address) is not None)
 ";
     for version in VERSIONS {
         prints(&Host::new().python(version, SCRIPT), "True\nTrue");

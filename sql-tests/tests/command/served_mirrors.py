@@ -13,10 +13,10 @@ from unittest import mock
 from cases import case, run_case
 from following import STORE, create
 from harness import IS_PORTABLE, MANIAC, ROOT, duckdb, maniac, maniac_json
+from hosts import TOOLS
 from monitored import TOKEN, free_port, request, scrape, token_file
 from polling import eventually
 
-TOOLS = ROOT / ".venv/tools"
 MIRRORS = pathlib.Path(f"{STORE}-mirrors")
 CONFIG = pathlib.Path("maniac.toml")
 LOG = pathlib.Path("log")
@@ -416,7 +416,7 @@ def settings():
         assert "no such option" not in refusal, refusal
 
 
-@case
+@case(duckdb="1.5.5")
 def clients_of_quack_can_only_read():
     """Clients of Quack need the token, can only read the mirror, and cannot stall it."""
     db = application()

@@ -10,6 +10,7 @@ import termios
 
 from cases import case, run_case
 from harness import DIST, MANIAC, ROOT, connect
+from hosts import TOOLS
 
 COLUMNS = 100
 LONG_NAME = "the_mirror_of_the_shop_in_the_north"
@@ -81,7 +82,7 @@ def check_status(shell):
 
 @case
 def smoke_the_status_shows_the_state_the_lag_and_the_problem():
-    check_status(ROOT / ".venv/tools/duckdb")
+    check_status(TOOLS / "duckdb")
 
 
 @case

@@ -10,7 +10,8 @@ import urllib.request
 
 from cases import case, run_case
 from following import STORE, catch_up, create
-from harness import ROOT, Service, connect, maniac, maniac_json
+from harness import Service, connect, maniac, maniac_json
+from hosts import TOOLS
 from polling import eventually
 from repairs import assert_repaired
 
@@ -104,7 +105,7 @@ def smoke_a_changed_mirror():
     [database] = pathlib.Path(f"{STORE}-mirrors").glob("*.duckdb")
 
     subprocess.run(
-        [ROOT / ".venv/tools/duckdb", database, "UPDATE app.t SET v = NULL WHERE id = 7"],
+        [TOOLS / "duckdb", database, "UPDATE app.t SET v = NULL WHERE id = 7"],
         check=True,
     )
 

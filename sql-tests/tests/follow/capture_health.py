@@ -15,6 +15,7 @@ import threading
 from cases import case, run_case
 from following import STORE, assert_equal_to_file, catch_up, create, kinds, store
 from harness import DIST, MANIAC, ROOT, Service, connect, duckdb, fails, maniac, value
+from hosts import TOOLS
 from polling import eventually
 
 MB = 1 << 20
@@ -422,7 +423,7 @@ def unknown_strict_types_are_refused():
     ):
         script = f"LOAD '{DIST}/maniac.duckdb_extension'; FROM {call}"
         done = subprocess.run(
-            [ROOT / ".venv/tools/duckdb", "-unsigned", "-csv", "-c", script],
+            [TOOLS / "duckdb", "-unsigned", "-csv", "-c", script],
             capture_output=True,
             text=True,
         )

@@ -16,7 +16,6 @@ from iceberg_readers import (
     DIST,
     LAKE,
     PROPERTIES,
-    ROOT,
     PyIceberg,
     assert_no_garbage,
     assert_rows,
@@ -40,6 +39,7 @@ from polling import eventually
 from pyiceberg.table import StaticTable
 
 from cases import case, run_case
+from hosts import TOOLS
 
 SEED = int(os.environ.get("MANIAC_SEED", 1))
 SCALE = int(os.environ.get("MANIAC_SCALE", 1))
@@ -352,7 +352,7 @@ class Host:
     def __init__(self, options):
         arguments = "-batch -unsigned -bail -init /dev/null -csv -noheader olap.db".split()
         self.process = subprocess.Popen(
-            [ROOT / ".venv/tools/duckdb", *arguments],
+            [TOOLS / "duckdb", *arguments],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,

@@ -173,7 +173,7 @@ def random_compactions_and_pauses_keep_the_consumer_right():
     assert duck("FROM lake.shop.orders ORDER BY id") == orders
 
 
-@case
+@case(duckdb="1.5.5")
 def smoke_catalog_in_sqlite():
     """The attach selects WAL mode and scans in one thread, which keeps a transaction's rows."""
     app = create_shop()
@@ -192,7 +192,7 @@ def smoke_catalog_in_sqlite():
     assert duck(f"{count}; COMMIT; {count}") == [(90,), (89,)]
 
 
-@case
+@case(duckdb="1.5.5")
 def smoke_catalog_in_sqlite_that_cannot_be_changed():
     """The attach is refused with advice if it cannot make the settings that it needs."""
     create_shop()

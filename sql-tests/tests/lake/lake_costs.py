@@ -133,9 +133,10 @@ def the_index_is_kept_only_with_a_proof():
     )
     assert reads_keys_after("CALL ducklake_merge_adjacent_files('lake', 't', schema => 'shop')")
     assert reads_keys_after("COMMENT ON TABLE lake.shop.t IS 'no row has changed'")
-    assert reads_keys_after(
-        f"{theirs}; CALL ducklake_expire_snapshots('lake', older_than => now())"
-    )
+    # DuckLake 1.5 also deletes the changes of the snapshots that expire, and 2.0 keeps them.
+    assert reads_keys_after(f"""{theirs}; CALL ducklake_expire_snapshots('lake', older_than => now());
+        DELETE FROM {METADATA}.ducklake_snapshot_changes
+        WHERE snapshot_id NOT IN (SELECT snapshot_id FROM {METADATA}.ducklake_snapshot)""")
     shop.assert_equal()
 
 

@@ -94,7 +94,7 @@ def small_size_ends_the_merges():
     assert duck(MAINTAIN) == []
 
 
-@case
+@case(duckdb="1.5.5")
 def large_file_of_a_partition():
     """A large file stays until it has many deleted rows, and its rewrite then has the right size."""
     app = create_shop(100_000)

@@ -1,5 +1,6 @@
 """Each option of DuckLake's ATTACH gives a correct mirror, or is refused."""
 
+import datetime
 import os
 import pathlib
 import re
@@ -89,7 +90,8 @@ def storage_options_change_no_value():
         after="CALL lake.set_option('data_inlining_row_limit', 50, schema => 'shop', table_name => 't')",
     )
 
-    for options in "READ_ONLY", "SNAPSHOT_VERSION 1", "SNAPSHOT_TIME '2999-01-01'":
+    now = datetime.datetime.now(datetime.UTC)
+    for options in "READ_ONLY", "SNAPSHOT_VERSION 1", f"SNAPSHOT_TIME '{now}'":
         run = DuckDB("lake.ducklake", options)
         refused(run, ATTACH.format(""), "read only")
         run.kill()

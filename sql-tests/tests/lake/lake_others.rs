@@ -5,13 +5,14 @@
 use std::path::Path;
 
 use maniac_sql_tests::repairs::assert_repaired;
+use maniac_sql_tests::tools::OLD_HOST;
 use maniac_sql_tests::{Kind, Session, Tools, Value, compare};
 
 const STORE: &str = "file:shop.maniac?vfs=maniac";
 
 /// Opens the store, and runs `setup` in it.
 fn writer(directory: &Path, setup: &str) -> Session {
-    let mut writer = Session::new(Kind::Sqlite, &Tools::find(), directory);
+    let mut writer = Session::new(Kind::Sqlite, &Tools::of_host(OLD_HOST), directory);
     writer.open(STORE).unwrap();
     writer.run(setup).unwrap();
     writer
@@ -19,7 +20,7 @@ fn writer(directory: &Path, setup: &str) -> Session {
 
 /// Opens a DuckDB that has the lake attached.
 fn duckdb(directory: &Path) -> Session {
-    let tools = Tools::find();
+    let tools = Tools::of_host(OLD_HOST);
     let mut duckdb = Session::new(Kind::Duckdb, &tools, directory);
     duckdb.open("olap.db").unwrap();
     let lake = "ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')";

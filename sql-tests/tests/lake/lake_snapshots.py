@@ -70,10 +70,7 @@ class Shop:
         """Starts another DuckDB on the lake, by default without the extension."""
         # See findings/ducklake-sdk-absolute-data-path.sh.
         options = f"DATA_PATH 'file://{os.getcwd()}/files'{self.lake_options}"
-        client = DuckDB(self.catalog, options, maniac)
-        if self.catalog == SQLITE and not maniac:
-            client("SET GLOBAL sqlite_disable_multithreaded_scans = true")
-        return client
+        return DuckDB(self.catalog, options, maniac)
 
     def start(self):
         self.duck = self.client(maniac=True)
@@ -453,7 +450,7 @@ def read_with(scan, reads_the_past, default, offset):
                 compare(snapshot)
 
 
-@case
+@case(MANIAC_LAKE_FORMAT="1.0")
 def ducklake_sdk():
     """The package `ducklake` reads the current rows."""
     from ducklake import connect
@@ -464,7 +461,7 @@ def ducklake_sdk():
     read_with(scan, reads_the_past=False, default=7, offset=1)
 
 
-@case
+@case(MANIAC_LAKE_FORMAT="1.0")
 def ducklake_dataframe():
     """The package `ducklake_polars` reads the current rows and earlier snapshots."""
     from ducklake_polars import scan_ducklake
@@ -639,21 +636,22 @@ def second_process():
     second(attach)
 
 
-@case
+@case(duckdb="1.5.5")
 def smoke_unknown_format():
     """The mirror writes nothing to a lake of a newer format, and continues once that is undone."""
     shop = Shop("lake.ducklake")
     set_format = (
         "UPDATE __ducklake_metadata_lake.ducklake_metadata SET value = '{}' WHERE key = 'version'"
     )
-    before = shop.duck(set_format.format("1.1") + ";" + NEWEST)
+    [(known,)] = shop.duck("SELECT value FROM lake.options() WHERE option_name = 'version'")
+    before = shop.duck(set_format.format("2.0") + ";" + NEWEST)
 
     shop.change_rows()
     for call in WAIT, MAINTAIN, ATTACH.format(", schema := 'second'"):
-        refused(shop.duck, call, "has format 1.1")
+        refused(shop.duck, call, "has format 2.0")
     assert shop.duck(NEWEST) == before
 
-    shop.duck(set_format.format("1.0"))
+    shop.duck(set_format.format(known))
     eventually(lambda: shop.duck(WAIT))
     shop.check()
 

@@ -38,7 +38,7 @@ print('done')
 #[test]
 fn a_process_with_live_mirrors_just_ends() {
     let mut host = Host::streaming();
-    for round in 0..3 {
+    for (round, version) in WITH_DUCKLAKE.repeat(3).into_iter().enumerate() {
         let script = format!(
             "
 con = connect('native{round}.db')
@@ -49,7 +49,7 @@ con.execute(\"CALL maniac_attach('shop.maniac', lake := 'lake', schema := 'laked
 print(con.execute('SELECT count(*) FROM shop.t').fetchone()[0], con.execute('SELECT count(*) FROM lake.laked.t').fetchone()[0])
 "
         );
-        prints(&host.python(WITH_DUCKLAKE, &script), "1000 1000");
+        prints(&host.python(version, &script), "1000 1000");
     }
 
     for version in sampled_versions() {
@@ -67,6 +67,10 @@ print(con.execute('SELECT count(*) FROM shop.t').fetchone()[0])
 
 #[test]
 fn a_process_ends_while_mirrors_have_much_to_do() {
+    WITH_DUCKLAKE.into_iter().for_each(end_with_much_to_do);
+}
+
+fn end_with_much_to_do(version: &str) {
     let host = Host::new();
     let script = "
 def each(change):
@@ -82,7 +86,7 @@ each('INSERT INTO t{0} VALUES (1.5)')
 print('done')
 ";
 
-    prints(&host.python(WITH_DUCKLAKE, script), "done");
+    prints(&host.python(version, script), "done");
 
     // Another process completes the work that the first one had begun.
     let again = "
@@ -95,7 +99,7 @@ con.execute(\"CALL maniac_wait('shop')\")
 con.execute(\"CALL maniac_wait('laked')\")
 print(*con.execute('SELECT (SELECT sum(n) FROM shop.t39), (SELECT sum(n) FROM lake.laked.t39)').fetchone())
 ";
-    prints(&host.python(WITH_DUCKLAKE, again), "2.5 2.5");
+    prints(&host.python(version, again), "2.5 2.5");
 }
 
 #[test]
@@ -289,9 +293,13 @@ except duckdb.Error as error:
 /// make the database unusable.
 #[test]
 fn a_mirror_is_maintained_while_its_lake_is_written_to() {
+    WITH_DUCKLAKE.into_iter().for_each(maintain_beside_a_writer);
+}
+
+fn maintain_beside_a_writer(version: &str) {
     let host = Host::streaming();
     let output = host.python(
-        WITH_DUCKLAKE,
+        version,
         "
 import threading
 con = connect('olap.db')
@@ -345,10 +353,12 @@ for round, first in enumerate([other, con]):
     print(before == rows(other), before[0])
 ";
 
-    let output = Host::new().python(WITH_DUCKLAKE, &format!("{LAKE}{script}"));
+    for version in WITH_DUCKLAKE {
+        let output = Host::new().python(version, &format!("{LAKE}{script}"));
 
-    prints(
-        &output,
-        "True True True\nTrue 1002\nTrue True True\nTrue 1004",
-    );
+        prints(
+            &output,
+            "True True True\nTrue 1002\nTrue True True\nTrue 1004",
+        );
+    }
 }

@@ -11,8 +11,9 @@ import struct
 
 from cases import case, run_case
 from harness import ROOT, connect, duckdb
+from hosts import TOOLS
 
-LAKE = f"LOAD '{ROOT}/.venv/tools/ducklake.duckdb_extension'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')"
+LAKE = f"LOAD '{TOOLS}/ducklake.duckdb_extension'; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_PATH 'files')"
 SEED = int(os.environ.get("MANIAC_SEED", "1"))
 STEPS = int(os.environ.get("MANIAC_STEPS", "12"))
 rng = random.Random(SEED)

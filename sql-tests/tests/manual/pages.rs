@@ -21,7 +21,7 @@ use maniac_sql_tests::port::Port;
 use maniac_sql_tests::process::{Output, Process};
 use maniac_sql_tests::repairs::assert_repaired;
 use maniac_sql_tests::session::TIMEOUT;
-use maniac_sql_tests::tools::workspace_root;
+use maniac_sql_tests::tools::{OLD_HOST, workspace_root};
 
 /// The working directory in the output that a page shows.
 const SHOWN_DIRECTORY: &str = "/home/ada";
@@ -137,7 +137,11 @@ fn last_lines(text: &str, count: usize) -> String {
 
 /// Runs a page, and returns the number of outputs that it shows and that were compared.
 fn run(page: &str) -> usize {
-    let tools = Tools::find();
+    run_with(&Tools::find(), page)
+}
+
+/// Like [`run`], with the DuckDB of `tools`.
+fn run_with(tools: &Tools, page: &str) -> usize {
     let directory = tempfile::tempdir().unwrap();
     let _background = BackgroundServices(directory.path());
     link(directory.path(), "dist", &tools.dist);
@@ -262,6 +266,11 @@ fn run(page: &str) -> usize {
 #[test]
 fn smoke_readme() {
     assert_eq!(run("README.md"), 5);
+}
+
+#[test]
+fn smoke_readme_in_duckdb_1_5() {
+    assert_eq!(run_with(&Tools::of_host(OLD_HOST), "README.md"), 5);
 }
 
 #[test]

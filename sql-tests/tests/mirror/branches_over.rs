@@ -285,13 +285,13 @@ impl Case {
         }
         let shown = content::shown(&mut self.duckdb, schema, "")
             .unwrap_or_else(|error| panic!("{schema}: {error}"));
+        self.duckdb.run("COMMIT").unwrap();
         let overlays = self
             .duckdb
             .run(&format!("SELECT count(*) FROM {schema}._maniac_overlays"));
         if let Ok(rows) = overlays {
             self.standing += integer(&rows[0][0]) as usize;
         }
-        self.duckdb.run("COMMIT").unwrap();
 
         self.log.add(format!("-- {schema} shows version {version}"));
         let source = self.source(index, version);

@@ -48,11 +48,11 @@ fn everywhere(script: &str) {
     let host = Host::new();
     let native = sampled_versions()
         .map(|version| (version, format!("database, catalog = '{version}.db', None")));
-    let lake = (
-        WITH_DUCKLAKE,
-        "database, catalog = 'olap.db', 'catalog.db'".to_string(),
-    );
-    for (version, files) in native.chain([lake]) {
+    let lakes = WITH_DUCKLAKE.map(|version| {
+        let files = format!("database, catalog = 'olap{version}.db', 'catalog{version}.db'");
+        (version, files)
+    });
+    for (version, files) in native.chain(lakes) {
         prints(
             &host.python(version, &format!("{files}{BUSY}{script}finish()")),
             "True 0",

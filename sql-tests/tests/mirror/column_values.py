@@ -10,15 +10,14 @@ import sys
 
 from cases import case, run_case
 from harness import DIST, ROOT, duckdb, maniac
+from hosts import TOOLS
 from polling import eventually
 
 sys.path.insert(0, str(ROOT / "clients/python"))
 import sqlite_maniac
 
 sqlite_maniac._LIB = DIST
-LAKE = (
-    f"LOAD '{ROOT}/.venv/tools/ducklake.duckdb_extension'; ATTACH 'ducklake:lake.ducklake' AS lake"
-)
+LAKE = f"LOAD '{TOOLS}/ducklake.duckdb_extension'; ATTACH 'ducklake:lake.ducklake' AS lake"
 WKB = struct.pack("<BIdd", 1, 1, 3, 4)
 
 HAS_CAUGHT_UP = (

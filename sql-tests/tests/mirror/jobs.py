@@ -13,15 +13,14 @@ import threading
 from cases import case, run_case
 from following import STORE, create, store
 from harness import DIST, MANIAC, ROOT, Service, maniac
+from hosts import OLD_HOST, PACKAGE, TOOLS, tools_of
 from polling import eventually
 from repairs import assert_repaired
 from shells import duckdb
 
 LOAD = f"LOAD '{DIST}/maniac.duckdb_extension'"
-LAKE = (
-    f"LOAD '{ROOT}/.venv/tools/ducklake.duckdb_extension'; ATTACH 'ducklake:lake.ducklake' AS lake"
-)
-SHELL = ROOT / ".venv/tools/duckdb"
+LAKE = f"LOAD '{TOOLS}/ducklake.duckdb_extension'; ATTACH 'ducklake:lake.ducklake' AS lake"
+SHELL = TOOLS / "duckdb"
 NEWEST_SHELL = ROOT / ".venv/hosts/shell/duckdb_cli/duckdb"
 FLAGS = ["-unsigned", "-no-init", "-bail", "-list", "-noheader"]
 #: Root must give up its right to ignore permissions.
@@ -75,7 +74,7 @@ class Host:
 
     def __init__(self, name):
         self.kind, self.version = name.split()
-        self.shell = SHELL if self.version == "1.5.5" else NEWEST_SHELL
+        self.shell = tools_of(OLD_HOST) / "duckdb" if self.version == OLD_HOST else NEWEST_SHELL
 
     def run(self, sql, reopens=False):
         """With `reopens`, the process closes the database, opens it again, and inserts a row."""
@@ -114,12 +113,10 @@ def exits(name):
     host.run(f"{LOAD}; CREATE TABLE own(n INTEGER); INSERT INTO own VALUES (1)")
     host.assert_file_has("SELECT count(*) FROM own", "1")
 
-    # The shell of DuckDB 2.0.1 can crash at its exit while a mirror works.
-    detach = "CALL maniac_detach('app')" if name == "shell 2.0.1" else ""
     with busy_writer():
-        host.run(f"{attach}; INSERT INTO own VALUES (2); {detach}")
+        host.run(f"{attach}; INSERT INTO own VALUES (2)")
         host.assert_file_has(counts, "2|1")
-        host.run(f"{attach}; INSERT INTO own VALUES (3); {detach}", reopens=True)
+        host.run(f"{attach}; INSERT INTO own VALUES (3)", reopens=True)
         host.assert_file_has(counts, "4|1")
     host.run(f"{attach}; INSERT INTO own VALUES (4)")
     host.assert_file_has(counts, "5|1")
@@ -327,7 +324,7 @@ def a_reader_needs_no_write_access():
 @case
 def attaches_of_a_pool_wait_for_each_other():
     insert_rows(create(), 100_000)
-    sys.path.insert(0, str(ROOT / ".venv/hosts/1.5.5"))
+    sys.path.insert(0, str(PACKAGE))
     import duckdb as package
 
     database = package.connect(config={"allow_unsigned_extensions": "true"})

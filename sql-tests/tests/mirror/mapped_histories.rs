@@ -15,6 +15,7 @@ use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::histories::content::lacks_rejects_table;
 use maniac_sql_tests::histories::mapping::{self, Column, Mapping};
 use maniac_sql_tests::histories::{Log, content, literal, quote};
+use maniac_sql_tests::tools::{OLD_HOST, host};
 use maniac_sql_tests::{Failure, Kind, Session, Tools, Value, number};
 
 const STORE: &str = "file:shop.maniac?vfs=maniac";
@@ -390,6 +391,12 @@ impl Case {
             0 => format!("SELECT version FROM {schema}._maniac_state"),
             _ => content::version_in_lake(name),
         };
+        // The table of rejects may be missing, which must not abort the transaction.
+        if host() != OLD_HOST {
+            self.duckdb.run(
+                "SET default_transaction_invalidation_policy = 'SYNTACTIC_ERRORS_DO_NOT_INVALIDATE'",
+            )?;
+        }
         let reported = integer(&self.duckdb.run(&format!("BEGIN; {version_query}"))?);
         self.log
             .add(format!("-- {schema} shows version {reported}"));

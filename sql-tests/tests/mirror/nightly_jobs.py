@@ -15,6 +15,7 @@ import time
 from cases import case, run_case
 from fake_clock import fake_clock_of_children, set_clock
 from harness import DIST, ROOT, connect
+from hosts import TOOLS
 from shells import duckdb
 
 SEED = int(os.environ.get("MANIAC_SEED", 1))
@@ -22,7 +23,7 @@ HAS_FAKE_CLOCK = "MANIAC_NIGHTS" in os.environ
 NIGHTS = int(os.environ.get("MANIAC_NIGHTS", 4))
 DAY = 24 * 60 * 60
 RETENTION = 7 * DAY if HAS_FAKE_CLOCK else 2
-DUCKLAKE = f"LOAD '{ROOT}/.venv/tools/ducklake.duckdb_extension'"
+DUCKLAKE = f"LOAD '{TOOLS}/ducklake.duckdb_extension'"
 OPTIONS = {
     "file": "",
     "lake": ", lake := 'lake', iceberg := true",
@@ -83,7 +84,7 @@ class Site:
     def run(self, sql, *flags):
         """Runs a DuckDB that exits after `sql`, and returns the lines that it prints."""
         command = [
-            ROOT / ".venv/tools/duckdb",
+            TOOLS / "duckdb",
             "-unsigned",
             "-no-init",
             "-bail",

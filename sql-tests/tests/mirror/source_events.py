@@ -13,6 +13,7 @@ import subprocess
 
 from cases import case, run_case
 from harness import DIST, MANIAC, ROOT, maniac, maniac_json
+from hosts import TOOLS
 from monitored import free_port
 from polling import eventually
 from shells import Refusal, duckdb, sqlite
@@ -521,7 +522,7 @@ def all_commands_take_the_same_names():
         for function in "attach", "attach_all", "log":
             call = f"LOAD '{DIST}/maniac.duckdb_extension'; CALL maniac_{function}('{name}')"
             shell_run = subprocess.run(
-                [ROOT / ".venv/tools/duckdb", "-unsigned", "-c", call],
+                [TOOLS / "duckdb", "-unsigned", "-c", call],
                 capture_output=True,
                 text=True,
             )

@@ -15,14 +15,13 @@ import urllib.parse
 
 from cases import case, run_case
 from descriptors import open_paths
-from harness import DIST, ROOT, connect
+from harness import DIST, connect
+from hosts import HOST, OLD_HOST, TOOLS
 from polling import eventually
 from repairs import assert_repaired
 
 SEED = int(os.environ.get("MANIAC_SEED", 1))
-LAKE = (
-    f"LOAD '{ROOT}/.venv/tools/ducklake.duckdb_extension'; ATTACH 'ducklake:lake.ducklake' AS lake"
-)
+LAKE = f"LOAD '{TOOLS}/ducklake.duckdb_extension'; ATTACH 'ducklake:lake.ducklake' AS lake"
 ORDERS = (
     "CREATE TABLE orders(id INTEGER PRIMARY KEY, amount INTEGER); INSERT INTO orders VALUES (1, 10)"
 )
@@ -38,7 +37,7 @@ class DuckDB:
     def __init__(self, setup="SELECT 1", open_files=1024):
         self.process = subprocess.Popen(
             [
-                ROOT / ".venv/tools/duckdb",
+                TOOLS / "duckdb",
                 "-batch",
                 "-unsigned",
                 "-init",
@@ -216,9 +215,10 @@ def restart():
         db("CALL enable_logging('QueryLog', storage := 'memory')")
     db(attach)
     assert_repaired("olap.tenants__c.orders")
+    # The tenants share one listing of the views, which DuckDB 2.0 logs twice.
     assert db(
         "SELECT count(*) FROM duckdb_logs WHERE message LIKE 'SELECT schema_name, view_name%'"
-    ) == [(1,)]
+    ) == [(1 if HOST == OLD_HOST else 2,)]
     assert db("SELECT tenant, amount FROM tenants.orders ORDER BY 1") == [
         ("a", 10),
         ("b", 11),
@@ -392,8 +392,8 @@ def many(suffix, count):
     db = DuckDB("ATTACH ':memory:' AS memory", open_files=600)
     db(f"CALL maniac_attach_all('tenants/*{suffix}', database := 'memory', combine := true)")
     assert db("SELECT count(*) FROM maniac_tenants() WHERE error IS NULL") == [(count,)]
-    threads = db.threads()
-    assert len(threads) < (56 if suffix == ".db" else 16) + os.cpu_count(), sorted(threads)
+    threads = [name for name in db.threads() if name != "duckdb"]
+    assert len(threads) < (56 if suffix == ".db" else 16), sorted(threads)
 
     def is_first_store_open():
         return any(

@@ -12,7 +12,8 @@ import re
 import subprocess
 
 from cases import case, run_case
-from harness import ROOT, maniac, maniac_json
+from harness import maniac, maniac_json
+from hosts import TOOLS
 from monitored import free_port
 from shells import Refusal, duckdb, sqlite
 
@@ -26,7 +27,7 @@ ADD_ORDERS = """
     UPDATE orders SET amount = amount + 1 WHERE id % 7 = 0;
 """
 TOTALS = "SELECT count(*) AS orders, sum(amount) AS total FROM {}"
-LOAD_DUCKLAKE = f"LOAD '{ROOT}/.venv/tools/ducklake.duckdb_extension'"
+LOAD_DUCKLAKE = f"LOAD '{TOOLS}/ducklake.duckdb_extension'"
 #: These options are not the defaults, so a mirror that forgot one would show it.
 COMMON_OPTIONS = ["schema := 'shop'", "exclude_tables := ['secrets']", "batch_size := 7"]
 

@@ -6,6 +6,7 @@ import time
 
 from cases import case, run_case
 from harness import DIST, ROOT, connect, maniac
+from hosts import TOOLS
 
 ZONES = ["UTC", "Europe/Berlin", "America/New_York"]
 ORDERS_PER_HOUR = 6
@@ -93,7 +94,7 @@ def follow_the_advice():
     db.execute("CALL maniac_detach('shop')")
 
 
-@case(duckdb="1.5.5")
+@case(duckdb="host")
 def smoke_the_advice_corrects_the_last_hour():
     follow_the_advice()
 
@@ -108,7 +109,7 @@ def the_advice_corrects_the_last_hour_in_duckdb_2():
     follow_the_advice()
 
 
-@case(duckdb="1.5.5")
+@case(duckdb="host")
 def each_attach_warns_once_and_only_of_timestamps():
     create_shop()
     db = open_duckdb("Europe/Berlin")
@@ -135,7 +136,7 @@ def each_attach_warns_once_and_only_of_timestamps():
         db.execute(f"CALL maniac_detach('{name}')")
 
 
-@case(duckdb="1.5.5")
+@case(duckdb="host")
 def smoke_the_advice_for_local_times_holds_in_views_and_in_the_past():
     create_shop()
     shop = connect("shop.maniac?vfs=maniac")
@@ -161,11 +162,11 @@ def smoke_the_advice_for_local_times_holds_in_views_and_in_the_past():
     db.execute("CALL maniac_detach('shop')")
 
 
-@case(duckdb="1.5.5")
+@case(duckdb="host")
 def smoke_a_time_without_a_zone_selects_a_version_only_in_utc():
     create_shop()
     db = open_duckdb("Asia/Tokyo")
-    db.execute(f"LOAD '{ROOT}/.venv/tools/ducklake.duckdb_extension'")
+    db.execute(f"LOAD '{TOOLS}/ducklake.duckdb_extension'")
     db.execute("ATTACH 'ducklake:lake.ducklake' AS lake")
     db.execute("CALL maniac_attach('shop.maniac', lake := 'lake')")
     local_time, utc_time = db.execute(
@@ -225,7 +226,7 @@ def smoke_a_time_without_a_zone_selects_a_version_only_in_utc():
 def the_command_queries_in_utc():
     create_shop()
     query = documented_query().replace("shop.", "")
-    os.environ["MANIAC_DUCKDB"] = str(ROOT / ".venv/tools/duckdb")
+    os.environ["MANIAC_DUCKDB"] = str(TOOLS / "duckdb")
     os.environ["TZ"] = "Europe/Berlin"
 
     printed = maniac("query", "shop.maniac", f"SELECT sum(orders) FROM ({query})", "--csv")

@@ -1,6 +1,7 @@
 //! TPC-H in a store: the mirrors, native and in a lake, answer its 22 queries as DuckDB's own
 //! tables do, before and after SQLite's arithmetic has changed a DECIMAL column.
 
+use maniac_sql_tests::tools::OLD_HOST;
 use maniac_sql_tests::{Kind, Session, Tools, Value, compare};
 
 const MIRRORS: [&str; 2] = ["olap.shop", "lake.laked"];
@@ -105,7 +106,7 @@ fn assert_decimals(duckdb: &mut Session, when: &str) {
 #[test]
 #[ignore = "it is slow; `make torture` runs it"]
 fn the_queries_answer_as_duckdbs_own_tables_do() {
-    let tools = Tools::find();
+    let tools = Tools::of_host(OLD_HOST);
     let directory = tempfile::tempdir().unwrap();
     let mut duckdb = Session::new(Kind::Duckdb, &tools, directory.path());
     duckdb.open("olap.db").unwrap();

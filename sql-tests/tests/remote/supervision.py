@@ -13,7 +13,8 @@ from signal import SIGCONT, SIGKILL, SIGSTOP, SIGTERM, SIGUSR1
 from cases import case, run_case
 from deploying import APPLICATION, HOME, URL, Disk, Instance, histories, restored
 from following import create
-from harness import DIST, MANIAC, ROOT, connect, maniac, maniac_json
+from harness import DIST, MANIAC, connect, maniac, maniac_json
+from hosts import TOOLS
 from monitored import BEARER, request, token_file
 from polling import eventually
 
@@ -86,7 +87,7 @@ def mirror(store):
     """Brings a persistent mirror up to date, and returns the errors."""
     sql = f"LOAD '{DIST}/maniac.duckdb_extension'; CALL maniac_attach('{store}', schema := 'app'); CALL maniac_wait('app')"
     done = subprocess.run(
-        [ROOT / ".venv/tools/duckdb", "-unsigned", "-init", "/dev/null", "olap.db", sql],
+        [TOOLS / "duckdb", "-unsigned", "-init", "/dev/null", "olap.db", sql],
         capture_output=True,
         text=True,
     )

@@ -157,12 +157,12 @@ def compare_views(lake):
         assert not differences, "\n".join([statements, *differences])
 
 
-@case(python="venv", duckdb="1.5.5", stderr="empty", MANIAC_RECOMPUTE_EVERY="3")
+@case(python="venv", duckdb="host", stderr="empty", MANIAC_RECOMPUTE_EVERY="3")
 def views_match_with_recomputed_steps():
     compare_views(lake=False)
 
 
-@case(python="venv", duckdb="1.5.5", stderr="empty", torture="it repeats another case")
+@case(python="venv", duckdb="host", stderr="empty", torture="it repeats another case")
 def views_match_natively():
     compare_views(lake=False)
 
@@ -172,12 +172,12 @@ def views_match_in_the_newest_duckdb():
     compare_views(lake=False)
 
 
-@case(python="venv", duckdb="1.5.5", stderr="empty", torture="slow")
+@case(python="venv", duckdb="host", stderr="empty", torture="slow")
 def views_match_in_a_lake():
     compare_views(lake=True)
 
 
-@case(python="venv", duckdb="1.5.5", stderr="empty", MANIAC_RECOMPUTE_EVERY="3", torture="slow")
+@case(python="venv", duckdb="host", stderr="empty", MANIAC_RECOMPUTE_EVERY="3", torture="slow")
 def views_match_in_a_lake_with_recomputed_steps():
     compare_views(lake=True)
 

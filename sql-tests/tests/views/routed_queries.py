@@ -431,7 +431,7 @@ def check():
         compare_queries()
 
 
-@case(duckdb="1.5.5")
+@case(duckdb="host")
 def random_queries_agree_in_the_oldest_hosts():
     check()
 
@@ -441,12 +441,12 @@ def random_queries_agree_in_the_newest_hosts():
     check()
 
 
-@case(duckdb="1.5.5", python="venv", MANIAC_DRIVER="apsw", MANIAC_TARGET="lake")
+@case(duckdb="host", python="venv", MANIAC_DRIVER="apsw", MANIAC_TARGET="lake")
 def random_queries_agree_in_a_lake():
     check()
 
 
-@case(duckdb="1.5.5", python="venv", MANIAC_DRIVER="apsw", MANIAC_TARGET="tiered")
+@case(duckdb="host", python="venv", MANIAC_DRIVER="apsw", MANIAC_TARGET="tiered")
 def random_queries_agree_in_tiers():
     check()
 

@@ -20,7 +20,7 @@ def by(key):
     return f"SELECT {key}, count(*) FROM e GROUP BY 1 ORDER BY 1"
 
 
-@case(duckdb="1.5.5")
+@case(duckdb="host")
 def time_grains():
     """Superset and Metabase compute the modifiers of their weeks and quarters."""
     db = connect(True)
@@ -43,7 +43,7 @@ def time_grains():
     check(db, by("printf('%.2f', amount)"), "printf()")
 
 
-@case(duckdb="1.5.5")
+@case(duckdb="host")
 def ties():
     """A query whose rows tie gets SQLite's order, or stays in SQLite if that order is unknown."""
     db = connect(True)
@@ -78,7 +78,7 @@ def ties():
     )
 
 
-@case(duckdb="1.5.5")
+@case(duckdb="host")
 def ordered_sums():
     """Rows that are inserted again have another position in the mirror, and a large sort spills."""
     db = connect(True)
@@ -103,7 +103,7 @@ def ordered_sums():
         check(db, "SELECT sum(price * 0.1 * n) FROM t", elsewhere)
 
 
-@case(duckdb="1.5.5")
+@case(duckdb="host")
 def low_estimates():
     """The formula expects a match within a few rows. A later connection knows that there was none."""
     db = connect(True)
@@ -115,7 +115,7 @@ def low_estimates():
     assert run(db, "SELECT id FROM t LIMIT 1") == "bypassed"
 
 
-@case(duckdb="1.5.5")
+@case(duckdb="host")
 def peewee_functions():
     """The definitions stand in for peewee's, and have their module and names."""
 
@@ -139,7 +139,7 @@ def peewee_functions():
                 check(db, by(f"{name}(?, at)"), expected, [unit])
 
 
-@case(duckdb="1.5.5")
+@case(duckdb="host")
 def django_time_zones():
     """Django's date functions are routed in any time zone, for the years 1900 to 2099."""
     sys.path.append(str(pathlib.Path(duckdb.__file__).parents[2] / "orms"))

@@ -94,7 +94,7 @@ def error_of(call):
     raise AssertionError("the call succeeded")
 
 
-@case(duckdb="1.5.5")
+@case(duckdb="host")
 def decisions():
     """A query goes to the engine with the lower estimated cost. Simple ones bypass the router."""
     db = connect(True)
@@ -132,7 +132,7 @@ def decisions():
     eventually(lambda: run(connect(), REPORT) == "mirror: the mirror has the lower estimated cost")
 
 
-@case(duckdb="1.5.5")
+@case(duckdb="host")
 def results():
     """A routed query has SQLite's columns, rows, order and errors."""
     db = connect(True, detect_types=sqlite3.PARSE_DECLTYPES)
@@ -180,7 +180,7 @@ def results():
     assert row["day"] == datetime.date(2024, 1, 2)
 
 
-@case(duckdb="1.5.5")
+@case(duckdb="host")
 def money():
     """The command has a SQLite that compensates its sums, and Python's may have none."""
     db = connect(True)
@@ -210,7 +210,7 @@ def money():
         check(db, sql, engine if sqlite3.sqlite_version_info >= (3, 43) else "mirror")
 
 
-@case(duckdb="1.5.5")
+@case(duckdb="host")
 def everyday_reports():
     """Common reports over times and JSON are routed, unless the mirror could answer differently."""
     db = connect(True)
@@ -256,7 +256,7 @@ def everyday_reports():
         check(db, f"SELECT {result} FROM e", "mixes formats")
 
 
-@case(duckdb="1.5.5")
+@case(duckdb="host")
 def slow_queries():
     """The mirror's table is replaced by one whose scan does not end."""
     with attach() as mirror:
@@ -267,7 +267,7 @@ def slow_queries():
             eventually(lambda: reason in run(connect(), REPORT))
 
 
-@case(duckdb="1.5.5")
+@case(duckdb="host")
 def sqlalchemy_url():
     """The parameter `analytics` of a SQLAlchemy URL turns routing on and off."""
     sys.path.append(str(pathlib.Path(duckdb.__file__).parents[2] / "orms"))
@@ -289,7 +289,7 @@ def sqlalchemy_url():
             )
 
 
-@case(duckdb="1.5.5")
+@case(duckdb="host")
 def node():
     """The Node.js package routes queries with both drivers. The checks are in routing.js."""
     hosts = pathlib.Path(duckdb.__file__).parents[2] / "node"
@@ -304,7 +304,7 @@ def node():
             )
 
 
-@case(duckdb="1.5.5")
+@case(duckdb="host")
 def connection_state():
     """A query stays in SQLite once the connection has a setting that changes its meaning."""
     for change, sql, reason in [
@@ -419,7 +419,7 @@ def changes():
     check(db, REPORT, "leaves out or maps")
 
 
-@case(duckdb="1.5.5")
+@case(duckdb="host")
 def outages():
     """Queries run in SQLite while their mirror is stopped, behind or detached."""
     child = f"import sqlite_maniac as m, pathlib; m._LIB = pathlib.Path({str(DIST)!r}); db = m.connect('shop.maniac', analytics=True); print(flush=True); input()"
@@ -457,7 +457,7 @@ def outages():
     assert run(db, HINT + REPORT) in ("store: the mirror is down", "bypassed")
 
 
-@case(duckdb="1.5.5")
+@case(duckdb="host")
 def forks():
     """A child uses its parent's mirror, and does not keep the socket when the parent detaches."""
     mirror = attach()
@@ -476,7 +476,7 @@ def forks():
         os.kill(child, signal.SIGKILL)
 
 
-@case(duckdb="1.5.5")
+@case(duckdb="host")
 def invalid_requests(other_user=None):
     """The server answers no malformed request and no other user, and keeps serving."""
     db = connect(True)
@@ -511,7 +511,7 @@ def invalid_requests(other_user=None):
     check(db, REPORT)
 
 
-@case(duckdb="1.5.5")
+@case(duckdb="host")
 def other_users_get_no_answer_as_root():
     """A process of the user `nobody` gets no answer."""
     invalid_requests(other_user=65534)
@@ -522,7 +522,7 @@ def is_query_running():
     return os.popen(f"cat /proc/{os.getpid()}/task/*/comm 2>&1").read().count("maniac routing") >= 3
 
 
-@case(duckdb="1.5.5")
+@case(duckdb="host")
 def interrupts():
     """Both interrupt() and a progress handler stop a query that runs in the mirror."""
     db = connect(True)
@@ -573,7 +573,7 @@ def concurrent_writers():
     assert seen == [(True, "mirror: a hint asks for the mirror")] * 90, set(seen)
 
 
-@case(duckdb="1.5.5")
+@case(duckdb="host")
 def command():
     """`maniac sql` routes a query if a mirror is running."""
     script = f"DELETE FROM t WHERE id = 1; {HINT} SELECT count(*) FROM t; SELECT route FROM maniac_route_log"
@@ -588,7 +588,7 @@ def command():
         assert output() == ["count(*)", str(ROWS - 1), "route", "mirror"]
 
 
-@case(duckdb="1.5.5")
+@case(duckdb="host")
 def django_reports():
     """Django's aggregates, date functions and JSON lookups are routed."""
     sys.path.append(str(pathlib.Path(duckdb.__file__).parents[2] / "orms"))
@@ -663,7 +663,7 @@ def django_reports():
         check(connection.connection, sql.replace("%s", "?"), "mirror: ", parameters)
 
 
-@case(duckdb="1.5.5")
+@case(duckdb="host")
 def idle_mirrors():
     """The package keeps its mirror while a connection is open, and closes it afterwards."""
     sqlite_maniac._mirrors._IDLE_SECONDS = 0.05
@@ -676,7 +676,7 @@ def idle_mirrors():
     eventually(lambda: route(connect(), REPORT)["tier"] is None)
 
 
-@case(duckdb="1.5.5")
+@case(duckdb="host")
 def encryption():
     """The queries of an encrypted store are routed."""
     pathlib.Path("key").write_text("5a" * 32)

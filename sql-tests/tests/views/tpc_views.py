@@ -73,17 +73,17 @@ def compare_benchmark(benchmark, lake, rounds):
             assert not is_determined(oracle, query), difference
 
 
-@case(python="venv", duckdb="1.5.5", stderr="empty")
+@case(python="venv", duckdb="host", stderr="empty")
 def tpch_queries_are_views():
     compare_benchmark("tpch", lake=False, rounds=1)
 
 
-@case(python="venv", duckdb="1.5.5", stderr="empty", torture="slow")
+@case(python="venv", duckdb="host", stderr="empty", torture="slow")
 def tpch_queries_are_views_natively():
     compare_benchmark("tpch", lake=False, rounds=2)
 
 
-@case(python="venv", duckdb="1.5.5", stderr="empty", torture="slow")
+@case(python="venv", duckdb="host", stderr="empty", torture="slow")
 def tpcds_queries_are_views_natively():
     compare_benchmark("tpcds", lake=False, rounds=1)
 
@@ -98,12 +98,12 @@ def tpcds_queries_are_views_in_the_newest_duckdb():
     compare_benchmark("tpcds", lake=False, rounds=1)
 
 
-@case(python="venv", duckdb="1.5.5", stderr="empty", torture="slow")
+@case(python="venv", duckdb="host", stderr="empty", torture="slow")
 def tpch_queries_are_views_in_a_lake():
     compare_benchmark("tpch", lake=True, rounds=2)
 
 
-@case(python="venv", duckdb="1.5.5", stderr="empty", torture="slow")
+@case(python="venv", duckdb="host", stderr="empty", torture="slow")
 def tpcds_queries_are_views_in_a_lake():
     compare_benchmark("tpcds", lake=True, rounds=1)
 

@@ -116,7 +116,7 @@ def create_store():
     return source
 
 
-@case(python="venv", duckdb="1.5.5", stderr="empty")
+@case(python="venv", duckdb="host", stderr="empty")
 def views_agree_with_sqlite():
     source = create_store()
     mirror = connect(":memory:")

@@ -159,12 +159,12 @@ def follow_the_clock(lake):
     assert oracle.run("FROM hourly") == oracle.run("FROM composed0")
 
 
-@case(python="venv", duckdb="1.5.5", stderr="empty")
+@case(python="venv", duckdb="host", stderr="empty")
 def time_windows_follow_the_clock():
     follow_the_clock(lake=False)
 
 
-@case(python="venv", duckdb="1.5.5", stderr="empty", torture="it repeats another case")
+@case(python="venv", duckdb="host", stderr="empty", torture="it repeats another case")
 def time_windows_follow_the_clock_in_a_lake():
     follow_the_clock(lake=True)
 

@@ -4,7 +4,7 @@ from cases import case, run_case
 from view_oracle import Oracle
 
 
-@case(python="venv", duckdb="1.5.5", stderr="empty")
+@case(python="venv", duckdb="host", stderr="empty")
 def a_database_closes_while_views_are_planned():
     """A table function takes a second connection for its plan."""
     oracle = Oracle(

@@ -93,7 +93,7 @@ def check_work(in_memory):
     assert work(oracle, INSERT) == (RECOMPUTED if in_memory else UPDATED)
 
 
-@case(python="venv", duckdb="1.5.5", stderr="empty")
+@case(python="venv", duckdb="host", stderr="empty")
 def work_follows_what_has_changed():
     check_work(in_memory=True)
 

@@ -105,7 +105,7 @@ def steps_survive_the_life_of_a_mirror_in_the_newest_duckdb():
     live_through_events(lake=False)
 
 
-@case(python="venv", duckdb="1.5.5", stderr="empty", torture="slow")
+@case(python="venv", duckdb="host", stderr="empty", torture="slow")
 def steps_survive_the_life_of_a_mirror_in_a_lake():
     live_through_events(lake=True)
 

@@ -45,7 +45,7 @@ const FOLLOWED: [&str; 27] = [
     "SELECT t.k, sum(z) AS s FROM t LEFT JOIN u USING (k) WHERE z.abs() > 5 GROUP BY 1",
     "SELECT id, [x, y] AS l, l.list_transform(lambda e: e + k) AS m, main.abs(x) AS a FROM t",
     // What looks at more than a value.
-    "SELECT k, union_tag(union_value(k))::VARCHAR AS a, count(*) AS n FROM t GROUP BY 1",
+    "SELECT k, struct_pack(k)::VARCHAR AS a, count(*) AS n FROM t GROUP BY 1",
     "SELECT k, sum(x) EXPORT_STATE IS NULL AS a FROM t GROUP BY k",
     // Constants as keys.
     "SELECT 1 AS a, median(x) AS m FROM t GROUP BY 1",

@@ -108,12 +108,12 @@ def compare_wide_tables(lake):
     assert oracle.run("SELECT repaired_tables FROM maniac_status()") == [(0,)]
 
 
-@case(python="venv", duckdb="1.5.5", stderr="empty")
+@case(python="venv", duckdb="host", stderr="empty")
 def wide_tables_equal_the_pivot_of_sqlite():
     compare_wide_tables(lake=False)
 
 
-@case(python="venv", duckdb="1.5.5", stderr="empty", torture="it repeats another case")
+@case(python="venv", duckdb="host", stderr="empty", torture="it repeats another case")
 def wide_tables_equal_the_pivot_of_sqlite_in_a_lake():
     compare_wide_tables(lake=True)
 

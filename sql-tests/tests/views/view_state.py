@@ -116,42 +116,42 @@ def assert_bounded(target, commits, *names):
             )
 
 
-@case(python="venv", duckdb="1.5.5", stderr="empty")
+@case(python="venv", duckdb="host", stderr="empty")
 def state_in_memory_is_bounded_for_joined():
     assert_bounded("memory", COMMITS_IN_MEMORY, "joined")
 
 
-@case(python="venv", duckdb="1.5.5", stderr="empty")
+@case(python="venv", duckdb="host", stderr="empty")
 def state_in_memory_is_bounded_for_totals():
     assert_bounded("memory", COMMITS_IN_MEMORY, "totals")
 
 
-@case(python="venv", duckdb="1.5.5", stderr="empty")
+@case(python="venv", duckdb="host", stderr="empty")
 def state_in_memory_is_bounded_for_balances():
     assert_bounded("memory", COMMITS_IN_MEMORY, "balances")
 
 
-@case(python="venv", duckdb="1.5.5", stderr="empty", torture="it repeats another case")
+@case(python="venv", duckdb="host", stderr="empty", torture="it repeats another case")
 def state_in_memory_is_bounded_for_extremes():
     assert_bounded("memory", COMMITS_IN_MEMORY, "extremes")
 
 
-@case(python="venv", duckdb="1.5.5", stderr="empty", torture="it repeats another case")
+@case(python="venv", duckdb="host", stderr="empty", torture="it repeats another case")
 def state_in_memory_is_bounded_for_medians():
     assert_bounded("memory", COMMITS_IN_MEMORY, "medians")
 
 
-@case(python="venv", duckdb="1.5.5", stderr="empty", torture="it repeats another case")
+@case(python="venv", duckdb="host", stderr="empty", torture="it repeats another case")
 def state_in_memory_is_bounded_for_latest():
     assert_bounded("memory", COMMITS_IN_MEMORY, "latest")
 
 
-@case(python="venv", duckdb="1.5.5", stderr="empty", torture="it repeats another case")
+@case(python="venv", duckdb="host", stderr="empty", torture="it repeats another case")
 def state_in_memory_is_bounded_for_newest():
     assert_bounded("memory", COMMITS_IN_MEMORY, "newest")
 
 
-@case(python="venv", duckdb="1.5.5", stderr="empty", torture="it repeats another case")
+@case(python="venv", duckdb="host", stderr="empty", torture="it repeats another case")
 def state_in_memory_is_bounded_for_ranks():
     assert_bounded("memory", COMMITS_IN_MEMORY, "ranks")
 
@@ -161,7 +161,7 @@ def state_in_a_file_is_bounded():
     assert_bounded("file", 15, "totals", "balances")
 
 
-@case(python="venv", duckdb="1.5.5", stderr="empty")
+@case(python="venv", duckdb="host", stderr="empty")
 def state_in_a_lake_is_bounded():
     assert_bounded("lake", 8, "totals", "balances")
 
