@@ -4,7 +4,7 @@ use maniac_duckdb_host::Session;
 use maniac_model::error::Result;
 
 use crate::Target;
-use crate::ducklake::metadata::Format;
+use crate::ducklake::metadata::{Format, MetadataWriter};
 use crate::ducklake::{sqlite_catalog, statistics};
 use crate::workarounds::{prepared_queries, sqlite_scans};
 
@@ -23,7 +23,11 @@ pub fn prepare_target(session: &Session, target: &Target) -> Result<()> {
     if location.is_sqlite {
         sqlite_catalog::require_wal(session, target, location)?;
     }
-    sqlite_scans::protect_other_readers(session, location, format)?;
+    // Readers in other processes may have the fault that `sqlite_scans` describes, whatever this
+    // host is, and the mirror cannot change their settings.
+    if location.is_sqlite && !format.needs_duckdb_2() {
+        MetadataWriter::open(session, &location.prefix())?.add_row_for_whole_scans(location)?;
+    }
     statistics::raise_low_row_counts(session, target)
 }
 

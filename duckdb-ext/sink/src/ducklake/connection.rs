@@ -14,10 +14,11 @@ use maniac_base::Version;
 use super::contention::Contention;
 use super::files::numbers;
 use super::metadata::AUTHOR;
-use super::metadata::MetadataWriter;
-use super::{settings, statistics};
+use super::metadata::{Format, MetadataWriter};
+use super::settings;
 use crate::lake_snapshots::{current_snapshot, own_snapshot_filter};
-use crate::{Connection, TransactionEnd, repairs, repeat_aborted, state};
+use crate::{Connection, Target, TransactionEnd, repairs, repeat_aborted, state};
+use maniac_duckdb_host::Release;
 use maniac_model::error::{DatabaseCause, Result};
 use maniac_model::schema::STATE_TABLE;
 use maniac_model::sql::{literal, sql};
@@ -61,7 +62,7 @@ impl LakeConnection {
     /// transaction.
     pub(crate) fn begin(&mut self) -> Result<()> {
         let format = settings::check(&self.connection)?;
-        self.keeps_stats = statistics::has_only_readers_of_2_0(&self.connection.target, format);
+        self.keeps_stats = has_only_readers_of_2_0(&self.connection.target, format);
         // This does nothing unless the deletion after the last commit has failed or is still due.
         self.delete_column_stats()?;
         self.is_insert_only = false;
@@ -237,4 +238,15 @@ impl LakeConnection {
         self.placed_until = newest;
         Ok(())
     }
+}
+
+/// Returns true if DuckDB 1.5 cannot read the lake. That also holds for a catalog of format 1.0 in
+/// a file that DuckDB 2.0 writes, because DuckLake selects the newest storage format.
+fn has_only_readers_of_2_0(target: &Target, format: Format) -> bool {
+    let is_in_duckdb = target
+        .location
+        .as_ref()
+        .is_some_and(|location| location.is_duckdb);
+    let is_host_new = Release::of_host().is_some_and(|host| host >= Release::DUCKDB_2);
+    format.needs_duckdb_2() || (is_in_duckdb && is_host_new)
 }

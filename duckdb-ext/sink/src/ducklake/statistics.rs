@@ -4,14 +4,14 @@
 //! That includes deleting the statistics of superseded files, which only earlier snapshots have.
 
 use maniac_base::Version;
-use maniac_duckdb_host::{Fault, Release, Row, Session};
+use maniac_duckdb_host::{Fault, Row, Session};
 use maniac_model::error::Result;
 use maniac_model::schema::STATE_TABLE;
 use maniac_model::sql::{Sql, literal, sql};
 
 use super::connection::LakeConnection;
 use super::files::own_tables;
-use super::metadata::{Format, MetadataWriter};
+use super::metadata::MetadataWriter;
 use crate::{Connection, Target};
 
 /// Reading a file of up to this size costs little more than finding out that it can be skipped.
@@ -19,17 +19,6 @@ const SMALL_FILE_BYTES: u64 = 1 << 20;
 /// The planner's row count may exceed the true one by this share, and by this many rows.
 const TOLERATED_SHARE: f64 = 0.5;
 const TOLERATED_ROWS: u64 = 100;
-
-/// Returns true if DuckDB 1.5 cannot read the lake. That also holds for a catalog of format 1.0 in
-/// a file that DuckDB 2.0 writes, because DuckLake selects the newest storage format.
-pub(crate) fn has_only_readers_of_2_0(target: &Target, format: Format) -> bool {
-    let is_in_duckdb = target
-        .location
-        .as_ref()
-        .is_some_and(|location| location.is_duckdb);
-    let is_host_new = Release::of_host().is_some_and(|host| host >= Release::DUCKDB_2);
-    format.needs_duckdb_2() || (is_in_duckdb && is_host_new)
-}
 
 /// Deletes the column statistics of the small files that only earlier snapshots have.
 pub(crate) fn delete_those_of_superseded_files(connection: &Connection) -> Result<()> {

@@ -8,23 +8,9 @@ use maniac_duckdb_host::{Fault, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::sql;
 
-use crate::ducklake::metadata::{Format, MetadataWriter};
-use crate::{CatalogLocation, Target};
+use crate::Target;
 
 const SINGLE_THREADED_SCANS: &str = "sqlite_disable_multithreaded_scans";
-
-/// Protects the readers in other processes, whose settings the mirror cannot change. They may be of
-/// any release that can open the catalog, so this does not depend on the host.
-pub(crate) fn protect_other_readers(
-    session: &Session,
-    location: &CatalogLocation,
-    format: Format,
-) -> Result<()> {
-    if !location.is_sqlite || format.needs_duckdb_2() {
-        return Ok(());
-    }
-    MetadataWriter::open(session, &location.prefix())?.add_row_for_whole_scans(location)
-}
 
 /// Protects the readers in this process. The setting must be global, because DuckLake reads its
 /// catalog on connections of its own.
