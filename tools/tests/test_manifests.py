@@ -74,10 +74,12 @@ class Manifests(unittest.TestCase):
         setup = (ROOT / "tools/setup.sh").read_text()
         [tested] = re.findall(r"^DUCKDB_VERSION=(.*)", setup, re.MULTILINE)
         project = tomllib.loads((ROOT / "clients/python/pyproject.toml").read_text())["project"]
-        self.assertEqual(
-            project["optional-dependencies"]["duckdb"],
-            [f"duckdb-cli=={tested}", f"duckdb=={tested}"],
-        )
+        # An upgrade of the wheel must not change the DuckDB of those who have the extra `duckdb`.
+        for extra, version in ("duckdb2", tested), ("duckdb", "1.5.5"):
+            self.assertEqual(
+                project["optional-dependencies"][extra],
+                [f"duckdb-cli=={version}", f"duckdb=={version}"],
+            )
         command = (ROOT / "clients/cli/src/mirror/duckdb.rs").read_text()
         self.assertIn(f"pip install duckdb-cli=={tested}", command)
 
