@@ -36,7 +36,22 @@ pub fn allow_repairs(names: &[&str]) {
     assert!(unexpected.is_empty(), "also repaired: {unexpected:?}");
 }
 
+/// Announces the repairs that follow from keys that SQLite distinguishes and a mirror does not. All
+/// other repairs stay in the log.
+pub fn allow_key_clashes() {
+    let text = std::fs::read_to_string(log_path()).expect("the log of repairs is readable");
+    let others: String = text
+        .split_inclusive('\n')
+        .filter(|line| !line.ends_with(": a batch has found several rows with one key\n"))
+        .collect();
+    std::fs::write(log_path(), others).expect("the log of repairs is writable");
+}
+
 fn take() -> BTreeSet<String> {
+    take_from(&log_path())
+}
+
+fn log_path() -> PathBuf {
     let log = std::env::var_os(REPAIR_LOG).expect("Cargo runs tests in tools/forbid_repairs.sh");
-    take_from(&PathBuf::from(log))
+    PathBuf::from(log)
 }

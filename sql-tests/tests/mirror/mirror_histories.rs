@@ -16,6 +16,7 @@ use maniac_sql_tests::dice::Dice;
 use maniac_sql_tests::histories::content::{self, SourceContent, Terms};
 use maniac_sql_tests::histories::values::Mismatches;
 use maniac_sql_tests::histories::{Historian, Log};
+use maniac_sql_tests::repairs::allow_key_clashes;
 use maniac_sql_tests::{Failure, Kind, Session, Tools, Value, number};
 
 const STORE: &str = "file:shop.maniac?vfs=maniac";
@@ -641,6 +642,9 @@ fn a_mirror_at_a_version_is_sqlite_at_that_version() {
             panic!(
                 "{message}\nMANIAC_SEED={seed} MANIAC_CASES=1 MANIAC_STEPS={steps} runs this one alone"
             );
+        }
+        if case.historian.clashing {
+            allow_key_clashes();
         }
         println!("seed {seed} has passed");
         statements += case.historian.statements;
