@@ -58,6 +58,7 @@ TYPE_NAMES = {
 }
 # The files that define the enums whose values are listed, and the structs that are flattened.
 ENUMS = {
+    "HistoryValues": "duckdb-ext/model/src/schema/mapping.rs",
     "Mode": "duckdb-ext/model/src/config/options.rs",
     "OnMismatch": "duckdb-ext/model/src/schema/mismatch.rs",
 }

@@ -303,6 +303,9 @@ pub(crate) struct Query {
     /// Use this mirror of `maniac serve`
     #[arg(long, value_name = "NAME", conflicts_with = "branch")]
     pub mirror: Option<String>,
+    /// Use no served mirror, and so none of its mappings and views
+    #[arg(long, conflicts_with = "mirror")]
+    pub unserved: bool,
     /// Read a served mirror as it is, even if it is behind or has failed
     #[arg(long)]
     pub no_wait: bool,
@@ -721,6 +724,9 @@ pub(crate) struct Erase {
     /// The oldest version, time or tag to keep [default: the newest version]
     #[arg(long, value_name = "VERSION", value_parser = past_version)]
     pub before: Option<String>,
+    /// Erase although tags, branches or diverged histories keep older data
+    #[arg(long)]
+    pub keep_holders: bool,
     /// Erase, instead of only showing what would remain
     #[arg(long)]
     pub yes: bool,

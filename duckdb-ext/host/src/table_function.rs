@@ -167,6 +167,14 @@ impl Args {
         }
     }
 
+    /// Returns a positional list of texts, which is empty if it is NULL.
+    pub fn texts_at(&self, index: usize) -> Vec<String> {
+        match self.positional.get(index) {
+            Some(Field::Texts(texts)) => texts.clone(),
+            _ => Vec::new(),
+        }
+    }
+
     fn get(&self, name: &str) -> &Field {
         self.named
             .iter()

@@ -139,6 +139,26 @@ impl Publisher {
         Err(Error::with_kind(first.kind(), messages.join("; ")))
     }
 
+    /// Forgets all publications, and schedules their own files for deletion. The next publication
+    /// writes new tables.
+    ///
+    /// # Errors
+    /// Fails if the catalog cannot be written, or if the mirror has another owner.
+    pub fn start_over(&mut self, connection: &Connection) -> Result<()> {
+        let Connection {
+            session, target, ..
+        } = connection;
+        self.state = None;
+        state::check_owner(connection)?;
+        let in_lake = target.as_lake().expect("only a lake has a publisher");
+        let lake = &Lake::find(session, in_lake)?;
+        let catalog_rows = CatalogRows { session, lake };
+        in_transaction(connection, || {
+            catalog_rows.remove()?;
+            catalog_rows.create()
+        })
+    }
+
     /// Shows the outcome of an attempt to publish in the listing, and adds context to its error.
     ///
     /// # Errors

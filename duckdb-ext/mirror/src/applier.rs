@@ -24,10 +24,12 @@ use crate::execute::stats::{LoadedTable, WriteStats};
 use crate::execute::{self, Executed};
 use crate::plan::recovery::{self, Decision, FailedMappings, Recovery};
 use crate::plan::{ChangedRows, ChangedTable};
+use crate::privacy::permissions::PrivateWal;
 use crate::read::changes::changed_tables;
 use crate::source_views::{SourceView, SourceViews};
 use crate::state::MirrorState;
 use crate::state::mapper::Mapper;
+use crate::state::record_file::RecordFile;
 
 /// The state that a transaction in doubt may have changed. A transaction is *in doubt* if it has
 /// reported an error but may have committed.
@@ -63,6 +65,10 @@ pub struct Applier {
     restart: Backoff,
     /// The number of transactions begun.
     transactions: u64,
+    /// Set if the mirror's database is not open to all users.
+    pub(crate) private_wal: Option<PrivateWal>,
+    /// Set for a served mirror in memory.
+    pub(crate) record: Option<RecordFile>,
 }
 
 impl Applier {
@@ -78,6 +84,8 @@ impl Applier {
             refreshes: Refreshes::default(),
             restart: Backoff::default(),
             transactions: 0,
+            private_wal: None,
+            record: None,
         }
     }
 
@@ -197,6 +205,10 @@ impl Applier {
         mut work: impl FnMut(&mut Context) -> Result<T>,
     ) -> (Result<T>, MirrorState) {
         self.transactions += 1;
+        if let Some(wal) = &self.private_wal {
+            wal.prepare();
+        }
+        let record = self.record.clone();
         let Context {
             source,
             sink,
@@ -242,6 +254,13 @@ impl Applier {
         }
         if outcome.is_ok() {
             std::mem::swap(state, &mut working);
+            // An outdated record only makes more wait after a restart, so the mirror continues.
+            if let Some(record) = record
+                && !state.mapper.is_unchanged_since(&working.mapper)
+                && let Err(error) = record.write(state)
+            {
+                tracing::error!(%error, "cannot update the record of a mirror in memory");
+            }
         }
         // DuckDB may have committed although it reports an error, so mark the outcome as unknown.
         if matches!(outcome, Err(Error::Database { .. })) {
@@ -595,15 +614,37 @@ impl Applier {
         progress: LoadObserver,
     ) -> Result<Vec<LoadedTable>> {
         self.reconcile()?;
+        if mapping == Mapping::default() && self.state.mapper.lineage().is_suspect(table) {
+            return self.admit(&[table.to_owned()], progress);
+        }
         let mut mappings = self.mappings().clone();
         mappings.set(table, mapping);
         let is_changed =
             |source: &str, before: &Mappings| mappings.get(source) != before.get(source);
         self.reconfigure(&is_changed, |cx, failed_mappings| {
-            if mappings.get(table).is_none() {
-                release_suspect(cx, table)?;
-            }
             change_mappings(cx, mappings.clone(), failed_mappings, progress)
+        })
+    }
+
+    /// Admits the waiting tables and columns that match the patterns, and releases the tables that
+    /// they name exactly. Returns the tables that this has loaded.
+    ///
+    /// # Errors
+    /// After a DuckDB error the transaction may have committed.
+    pub fn admit(
+        &mut self,
+        patterns: &[String],
+        progress: LoadObserver,
+    ) -> Result<Vec<LoadedTable>> {
+        self.reconcile()?;
+        self.reconfigure(&|_, _| false, |cx, failed_mappings| {
+            let plan = cx.plan(|planner| planner.admit(patterns, failed_mappings))?;
+            let has_admitted = plan.mapper.lineage() != cx.state.mapper.lineage();
+            let loaded = execute::run(cx, plan, progress)?.loaded;
+            if has_admitted {
+                cx.revise_definition();
+            }
+            Ok(loaded)
         })
     }
 
@@ -762,18 +803,4 @@ pub(crate) fn change_mappings(
 ) -> Result<Vec<LoadedTable>> {
     let plan = cx.plan(|planner| planner.change_mappings(mappings, failed_mappings))?;
     Ok(execute::run(cx, plan, progress)?.loaded)
-}
-
-/// Records the user's word that a table does not succeed the lost one with which it appeared.
-fn release_suspect(cx: &mut Context, table: &str) -> Result<()> {
-    if !cx.state.mapper.lineage().is_suspect(table) {
-        return Ok(());
-    }
-    for source in cx.selected_tables(cx.state.version)? {
-        if source.name == table {
-            cx.state.mapper.trust(&source);
-            cx.revise_definition();
-        }
-    }
-    Ok(())
 }

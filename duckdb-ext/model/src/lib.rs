@@ -33,6 +33,7 @@
 //!     key: vec![0],
 //!     key_is_rowid: true,
 //!     is_virtual: false,
+//!     schema_rowid: 0,
 //! };
 //!
 //! let table = MirrorTable::of_source(&orders, &mut Names::default(), &Names::default());

@@ -87,8 +87,8 @@ pub use catalog_location::{CatalogLocation, top_level_schemas};
 pub use connection::{Connection, TransactionEnd, repeat_aborted};
 pub use continuity::{Continuity, Discontinuity};
 pub use ducklake::{
-    AUTHOR, CatalogFiles, DuckLakeSink, FilePins, reuse, snapshot_at_version, starvation_advice,
-    upgrade,
+    AUTHOR, CatalogFiles, DuckLakeSink, FilePins, erasure, reuse, snapshot_at_version,
+    starvation_advice, upgrade,
 };
 pub use forking::{Fork, Sharing};
 pub use interface::{Batch, Changes, Drift, OldRows, Operation, Sink, Storage};

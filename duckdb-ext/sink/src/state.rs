@@ -15,8 +15,8 @@ use super::{Connection, MaintenanceSettings, Target};
 use maniac_duckdb_host::{Row, Session, TableWriter, Texts};
 use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::schema::{
-    COLUMNS_TABLE, CONFIG_TABLE, Cell, EVOLUTIONS_TABLE, MirrorColumn, MirrorTable, OnMismatch,
-    STATE_TABLE, Selection, Tables,
+    AdmissionRules, COLUMNS_TABLE, CONFIG_TABLE, Cell, EVOLUTIONS_TABLE, MirrorColumn, MirrorTable,
+    OnMismatch, STATE_TABLE, Selection, Tables,
 };
 use maniac_model::sql::{Joined, Name, Sql, literal, sql};
 
@@ -97,6 +97,15 @@ pub struct StoredOptions {
 }
 
 impl StoredOptions {
+    /// Returns the options that say which tables and columns the mirror takes.
+    pub fn admission_rules(&self) -> AdmissionRules<'_> {
+        let admit = &self.attachment.options.mirror.admit;
+        AdmissionRules {
+            selection: &self.selection,
+            admit: admit.as_deref().unwrap_or_default(),
+        }
+    }
+
     /// Returns the attachment's options, with those that have columns of their own.
     pub fn all_options(&self) -> Options {
         let mut options = self.attachment.options.clone();

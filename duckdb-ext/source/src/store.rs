@@ -73,6 +73,7 @@ impl LocalSource {
             location: location.to_string(),
             directory: directory_of(location)?,
             cluster: cluster_of(&store)?,
+            is_encrypted: store.is_encrypted(),
         };
         let stream = Stream::new(&store, branch.id);
         // The store's own path is resolved, so a different one has a link in it.

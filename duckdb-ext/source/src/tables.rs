@@ -118,6 +118,7 @@ pub(crate) fn source_table(table: &Table) -> SourceTable {
         key,
         key_is_rowid,
         is_virtual: false,
+        schema_rowid: table.schema_rowid,
     }
 }
 

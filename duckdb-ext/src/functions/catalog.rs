@@ -8,15 +8,16 @@ use maniac_duckdb_host::{
     register_row_function, register_scan, register_texts, register_vector,
 };
 use maniac_history::relations::{self, FunctionInfo};
+use maniac_mirror::register_mask;
 use maniac_model::error::{Error, Result};
 use maniac_sink::tiered::READ_FILTER;
 use maniac_sink::{KEY_FILTER, ROW_FILTER};
 use maniac_views::register_average;
 
 use super::{
-    attach, branches, command_socket, config, control, copy, evolve, history, iceberg, maintain,
-    map, materialized_views, monitor, routing, rows, scan, status, tenants, tiers, time_travel,
-    transaction, verify, views,
+    admit, attach, branches, command_socket, config, control, copy, erase, evolve, history,
+    iceberg, maintain, map, materialized_views, monitor, routing, rows, scan, status, tenants,
+    tiers, time_travel, transaction, verify, views,
 };
 use crate::instance::Instance;
 
@@ -53,6 +54,7 @@ static TABLES: LazyLock<Vec<&Function<Instance>>> = LazyLock::new(|| {
         &monitor::METRICS,
         &monitor::DASHBOARD,
         &maintain::MAINTAIN,
+        &erase::ERASE,
         &verify::VERIFY,
         &iceberg::PUBLISH,
         &iceberg::SERVE,
@@ -60,6 +62,7 @@ static TABLES: LazyLock<Vec<&Function<Instance>>> = LazyLock::new(|| {
         &tiers::TIERS,
         &tiers::TEMPERATURE,
         &map::MAP,
+        &admit::ADMIT,
         &evolve::EVOLVE,
         &evolve::ROLLBACK,
         &evolve::STATUS,
@@ -119,6 +122,7 @@ pub(crate) fn register_all(session: &Session, instance: &Arc<Instance>) -> Resul
     routing::register_all(session)?;
     register_texts(session)?;
     register_vector(session)?;
+    register_mask(session)?;
     register_filter(session, &READ_FILTER)?;
     register_row_filter(session, &ROW_FILTER)?;
     register_filter(session, &KEY_FILTER)
@@ -155,13 +159,18 @@ fn describe_all() -> Vec<FunctionInfo> {
         "Reads a blob of little-endian 32-bit floats as a `FLOAT[]`.",
         vec!["blob".into()],
     );
+    let mask = scalar(
+        "maniac_mask",
+        "Returns the HMAC-SHA256 of a text in hexadecimal, under the key in `MANIAC_MASK_KEY`.",
+        vec!["text".into()],
+    );
     let version = scalar(
         VERSION,
         "Returns the version of this extension.",
         Vec::new(),
     );
 
-    let scalars = [version, vector].into_iter().chain(lookups);
+    let scalars = [version, vector, mask].into_iter().chain(lookups);
     tables.chain(scans).chain(queries).chain(scalars).collect()
 }
 

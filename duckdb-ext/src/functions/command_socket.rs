@@ -285,15 +285,23 @@ fn query(
     });
     // The connection returns to the pool, so undo the `USE` even if the query has failed.
     session.run("RESET search_path")?;
-    written?;
-    out.flush().map_err(Error::source)?;
 
     // The process runs only this mirror or its tenants, so collect the warnings of all mirrors.
     let mut messages = BTreeSet::new();
     for mirror in &instance.mirrors() {
         messages.extend(warnings(mirror, text));
     }
-    Ok(messages.into_iter().collect())
+    let messages = Vec::from_iter(messages);
+    match written {
+        // The query may have failed on a table or a column that waits, which a warning explains.
+        Err(error) if !messages.is_empty() => {
+            let message = format!("{error}\nwarning: {}", messages.join("\nwarning: "));
+            return Err(Error::with_kind(error.kind(), message));
+        }
+        written => written?,
+    }
+    out.flush().map_err(Error::source)?;
+    Ok(messages)
 }
 
 /// Returns the warnings about the tables whose names occur in a query, or all if a view's does.

@@ -186,11 +186,10 @@ fn put_mismatch(
                 at,
                 out,
             )?,
-            2 => {
-                if let Some(fitted) = fit(&value, ColumnType::Varchar) {
-                    out.put(at, to, &fitted.cell())?;
-                }
-            }
+            2 => match fit(&value, ColumnType::Varchar) {
+                Some(fitted) if !job.table.conceals(column) => out.put(at, to, &fitted.cell())?,
+                _ => out.put(at, to, &Cell::Null)?,
+            },
             3 => text(class(&value), at, out)?,
             _ => text(&reason(&value, shape.column_type), at, out)?,
         }

@@ -29,7 +29,8 @@ pub(crate) fn rows(mirror: &Mirror, tables: Vec<LoadedTable>, version: Version) 
     }))
 }
 
-/// Returns the result of an attach, which also names the stopped tables. Those have no version.
+/// Returns the result of an attach, which also names the stopped and the waiting tables. Those
+/// have no version.
 pub(crate) fn with_stopped(mirror: &Mirror, tables: Vec<LoadedTable>, version: Version) -> Rows {
     let stopped = mirror
         .report()
@@ -48,7 +49,13 @@ pub(crate) fn with_stopped(mirror: &Mirror, tables: Vec<LoadedTable>, version: V
                 )),
             ])
         });
-    Box::new(rows(mirror, tables, version).chain(stopped))
+    let report = mirror.report();
+    let waiting = report.lineage.waiting_tables().map(|name| {
+        let warning = Field::optional(report.warnings_of(Some(name)));
+        Ok(vec![Field::text(name), Field::Null, Field::Null, warning])
+    });
+    let waiting = Vec::from_iter(waiting);
+    Box::new(rows(mirror, tables, version).chain(stopped).chain(waiting))
 }
 
 /// Adds a row without a table for overdue work that has failed or has not ended in time.

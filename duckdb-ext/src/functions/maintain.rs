@@ -6,10 +6,17 @@ use std::time::Duration;
 use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
 use maniac_mirror::InventoryTrigger;
 use maniac_model::error::{Error, Result};
-use maniac_sink::{MaintenanceRequest, MaintenanceStep};
+use maniac_sink::{MaintenanceRequest, MaintenanceStep, StepReport};
 
 use super::tiers::finish_tier_moves;
 use crate::instance::Instance;
+
+pub(crate) const COLUMNS: &[(&str, Kind)] = &[
+    ("step", Kind::Text),
+    ("name", Kind::Text),
+    ("count", Kind::Integer),
+    ("unit", Kind::Text),
+];
 
 pub(crate) static MAINTAIN: Function<Instance> = Function {
     name: "maniac_maintain",
@@ -20,12 +27,7 @@ pub(crate) static MAINTAIN: Function<Instance> = Function {
         Parameter::Named("dry_run", Kind::Boolean),
         Parameter::Named("older_than", Kind::Duration),
     ],
-    columns: &[
-        ("step", Kind::Text),
-        ("name", Kind::Text),
-        ("count", Kind::Integer),
-        ("unit", Kind::Text),
-    ],
+    columns: COLUMNS,
     is_long: |_, _| true,
     start: maintain,
 };
@@ -73,7 +75,11 @@ fn maintain(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     if mirror.tiers().is_some() {
         finish_tier_moves(&mirror)?;
     }
+    Ok(rows(reports))
+}
 
+/// Returns a row for each step's work.
+pub(crate) fn rows(reports: Vec<StepReport>) -> Rows {
     let rows = reports.into_iter().map(|report| {
         Ok(vec![
             Field::text(report.step.to_string()),
@@ -82,7 +88,7 @@ fn maintain(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
             Field::text(report.unit),
         ])
     });
-    Ok(Box::new(rows))
+    Box::new(rows)
 }
 
 fn parse_step(step: &str) -> Result<MaintenanceStep> {

@@ -10,7 +10,7 @@ use maniac_mirror::{
     Applier, CopyProgress, LoadObserver, LoadedTable, Mirror, check_deterministic, report_tables,
 };
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::{Mapping, Pairs};
+use maniac_model::schema::{HistoryValues, Mapping, Pairs};
 use maniac_model::source::Value;
 use maniac_model::sql::Name;
 
@@ -33,6 +33,8 @@ pub(crate) const PARAMETERS: &[Parameter] = &[
     Parameter::Named("indexes", Kind::Texts),
     Parameter::Named("history_table", Kind::Text),
     Parameter::Named("soft_delete_table", Kind::Text),
+    Parameter::Named("history_values", Kind::Text),
+    Parameter::Named("keep_snapshots", Kind::Boolean),
     Parameter::Named("rollback_window", Kind::Duration),
     Parameter::Named("query", Kind::Text),
     Parameter::Named("refresh", Kind::Duration),
@@ -63,10 +65,23 @@ pub(crate) fn mapping_of(args: &Args) -> Result<Mapping> {
         indexes: args.texts("indexes"),
         history: args.text("history_table"),
         soft_deletes: args.text("soft_delete_table"),
+        history_values: history_values(args)?,
+        keep_snapshots: args.flag("keep_snapshots"),
         rename: pairs(args, "rename", "{old: 'new'}")?,
         computed: pairs(args, "computed", "{name: 'expression'}")?,
         ..Mapping::default()
     })
+}
+
+fn history_values(args: &Args) -> Result<Option<HistoryValues>> {
+    match args.text("history_values").as_deref() {
+        None => Ok(None),
+        Some("keep") => Ok(Some(HistoryValues::Keep)),
+        Some("erase") => Ok(Some(HistoryValues::Erase)),
+        Some(other) => Err(Error::input(format!(
+            "history_values := '{other}' is not known: give 'keep' or 'erase'"
+        ))),
+    }
 }
 
 /// Validates a call, and returns its mirror, source table and mapping.
@@ -105,7 +120,7 @@ pub(crate) fn mapping_request(
 
 /// Lets a mirror reach the version against which a mapping was validated. A paused or failed mirror
 /// applies the mapping at its current version.
-fn wait_for_schema(mirror: &Mirror, head: Version) {
+pub(crate) fn wait_for_schema(mirror: &Mirror, head: Version) {
     if let Err(error) = mirror.wait(head, TIMEOUT) {
         tracing::debug!(kind = ?error.kind(), "mapping a table before its mirror has caught up");
     }

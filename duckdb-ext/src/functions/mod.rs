@@ -1,6 +1,7 @@
 //! The SQL functions. Each converts arguments to a call, and its result to rows.
 
 mod access;
+mod admit;
 mod attach;
 mod branches;
 mod catalog;
@@ -8,6 +9,7 @@ mod command_socket;
 mod config;
 mod control;
 mod copy;
+mod erase;
 mod evolve;
 mod fill;
 mod history;

@@ -43,6 +43,7 @@ fn table() -> (Schema, MirrorTable) {
         key: vec![0],
         key_is_rowid: true,
         is_virtual: false,
+        schema_rowid: 0,
     };
     let table = MirrorTable::of_source(&source, &mut Names::default(), &Names::default());
     (Schema::from_rows(vec![row], Encoding::Utf8).unwrap(), table)

@@ -176,6 +176,13 @@ impl Mapping {
         is_in(column, &self.exclude) || self.computed.iter().any(|(name, _)| *name == column.name)
     }
 
+    /// Returns true if the mapping may show a column that `former` conceals, without naming it.
+    pub fn reveals(&self, former: &Mapping, column: &Column) -> bool {
+        let was_concealed = !former.chooses(column) || former.conceals(column);
+        let is_named = self.columns.contains(&column.name) || self.names(&column.name);
+        was_concealed && self.chooses(column) && !is_named
+    }
+
     /// What the table is called in the mirror.
     pub fn shown_as<'t>(&'t self, table: &'t str) -> &'t str {
         self.target.as_deref().unwrap_or(table)
@@ -229,6 +236,9 @@ impl Mapping {
         }
         if let Some(condition) = &self.condition {
             call += &format!(", filter := {}", literal(&condition.text));
+        }
+        if !(columns.is_empty() && exclude.is_empty() && self.computed.is_empty()) {
+            call += ", keep_snapshots := true";
         }
         call + ")"
     }

@@ -289,13 +289,34 @@ def crashes_and_reloads():
 
 @case
 def the_cache_never_replaces_a_served_mirror():
-    """The cache lacks the mirror's selection of tables, so it answers only without the service."""
+    """The cache lacks the mirror's selection of tables, so it answers only on request."""
     application().close()
     broken = f"{DATABASE}{MIRROR}setup = ['SELECT missing']\noptions = {{ exclude_tables = ['t'] }}"
     with serving(broken):
         logged("missing")
-        assert "stop the service" in maniac("query", "app.db", COUNT, code=1)
-    assert one(COUNT) == 1
+        assert "see the service's log" in maniac("query", "app.db", COUNT, code=1)
+    assert "is not running: start it" in maniac("query", "app.db", COUNT, code=1)
+    assert one(COUNT, "--unserved") == 1
+
+
+@case
+def smoke_a_mirror_in_memory_remembers_what_it_may_show():
+    db = application()
+    db.execute("CREATE TABLE tokens AS SELECT 'secret' AS token")
+    pathlib.Path("key").write_text("ab" * 32)
+    # The mirror of an encrypted store is in memory.
+    keyed = f"{DATABASE}keyfile = 'key'\n{MIRROR}options = {{ exclude_tables = ['tokens'] }}"
+    with serving(keyed, "app"):
+        assert one(COUNT, "--keyfile", "key") == 1
+
+    db.execute("CREATE TABLE copied AS SELECT * FROM tokens")
+    with serving(keyed, "app"):
+        error = maniac("query", "app.db", "FROM copied", "--keyfile", "key", code=4)
+        assert "the new table copied waits" in error, error
+    assert not list(MIRRORS.glob("*.duckdb"))
+
+    with serving(keyed.replace("exclude_", "admit = ['copied'], exclude_"), "app"):
+        assert one("SELECT token FROM copied", "--keyfile", "key") == "secret"
 
 
 @case

@@ -13,6 +13,7 @@ import tempfile
 from cases import case, run_case
 from following import STORE, catch_up, store
 from harness import DIST, MANIAC, Service, connect, duckdb, fails, maniac, maniac_json, value
+from monitored import free_port
 from polling import eventually
 
 BUCKET = f"file://{os.getcwd()}/bucket"
@@ -444,6 +445,36 @@ def root_gives_nothing_else_away_as_root():
     os.symlink("../system", "home/app.db.maniac")
     maniac("follow", "home/app.db", "--once")
     assert owners("system") == {(0, 0)}
+
+
+@case
+def a_node_without_tls_serves_only_its_user_as_root():
+    require_root()
+    os.chmod(".", 0o777)
+    os.environ["MANIAC_CACHE_DIR"] = tempfile.mkdtemp(dir=".")
+    os.chown(os.environ["MANIAC_CACHE_DIR"], OTHER, OTHER)
+    maniac("sql", "shop.maniac", "--create", "CREATE TABLE t AS SELECT 'secret' AS v")
+    addresses = [f"127.0.0.1:{free_port()}" for _ in range(2)]
+    query = "sql", f"maniac://{addresses[0]}/main", "SELECT v FROM t"
+
+    with (
+        Service("cluster", "create", "shop.maniac", "--id", "1", "--listen", addresses[0]),
+        Service(
+            "cluster",
+            "start",
+            "b.maniac",
+            "--join",
+            addresses[0],
+            "--id",
+            "2",
+            "--listen",
+            addresses[1],
+        ),
+    ):
+        assert "secret" not in as_user(OTHER, *query, code=1)
+        os.environ["MANIAC_CACHE_DIR"] = os.path.abspath("cache")
+        assert "secret" in maniac(*query)
+        assert mode("b.maniac") == 0o700
 
 
 @case

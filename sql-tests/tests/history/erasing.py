@@ -120,7 +120,7 @@ def smoke_beside_a_service():
     with Service("follow", "app.db", "--remote", URL):
         # Spread the marker over the log, the packs, the bucket, the cache and a mirror.
         sql("SELECT maniac_gc()", path="app.db")
-        db.execute("DELETE FROM t WHERE id < 400")
+        db.executescript("DELETE FROM t WHERE id < 400; VACUUM")
         first = catch_up()
         for _ in range(2):
             db.execute(fill(3000, "hex(randomblob(200))"))
@@ -224,7 +224,7 @@ def an_erasure_keeps_the_store_if_it_is_killed():
 
 @case
 def smoke_holders_are_named():
-    """An erasure keeps what a tag, a branch or a diverged history holds, and names each holder."""
+    """A tag, a branch or a diverged history refuses an erasure, unless that may keep them."""
     first = small_history()
     maniac("tag", STORE, "old", 2)
     maniac("branch", STORE, "dev", "--at", 2)
@@ -233,13 +233,15 @@ def smoke_holders_are_named():
     )[0]["url"]
     holders = {("tag", "old"), ("branch", "dev"), ("diverged history", diverged)}
 
-    assert holders < remaining("--before", first, "--yes")
+    error = maniac("erase", STORE, "--before", first, "--yes", code=1)
+    assert all(f"{kind} ({name})" in error for kind, name in holders), error
+    assert holders < remaining("--before", first, "--yes", "--keep-holders")
     assert MARKER in sql("SELECT v FROM t", "--at", "old")
     assert MARKER in sql("SELECT v FROM t", "--branch", "dev", path=URL)
 
     # The diverged history has its own copies of the tag and the branch.
     sql("SELECT maniac_untag('old'), maniac_branch_drop('dev')")
-    assert holders < remaining("--before", first, "--yes")
+    assert holders < remaining("--before", first, "--yes", "--keep-holders")
 
     shutil.rmtree("bucket/aside")
     assert not holders & remaining("--yes")
@@ -250,6 +252,47 @@ def smoke_holders_are_named():
         (1, "local history starts"),
     ]:
         fails(lambda argument=argument: value(store(), f"SELECT maniac_erase({argument})"), reason)
+
+
+@case
+def smoke_free_space_is_vacuumed():
+    """SQLite leaves deleted rows in free pages, in free blocks, and where it has moved a row from."""
+    for rows, deleted in (3, "rowid = 2"), (400, "rowid = 2"), (400, "rowid > 1"):
+        sql(
+            f"""PRAGMA secure_delete = OFF; CREATE TABLE t(v); CREATE INDEX i ON t(v);
+            {fill(rows, f"iif(n = 2, '{MARKER}', 'other') || hex(randomblob(20))")};
+            SELECT maniac_remote('{URL}'); DELETE FROM t WHERE {deleted}""",
+            "--create",
+        )
+        maniac("branch", STORE, "dev")
+        sql("INSERT INTO t VALUES (1)", "--branch", "dev")
+        fails(
+            lambda: value(store(), "SELECT maniac_erase('all history', 'keep holders')"),
+            "run VACUUM",
+        )
+        maniac("branch", STORE, "--delete", "dev")
+        assert marked()
+
+        remaining("--yes")
+
+        assert not marked(), (rows, deleted)
+        for directory in (STORE, "bucket"):
+            shutil.rmtree(directory)
+
+
+@case
+def smoke_a_followed_file_must_be_vacuumed_first():
+    db = create("secure_delete = OFF")
+    db.executescript(
+        f"INSERT INTO t(v) VALUES ('a'), ('{MARKER}'), ('b'); DELETE FROM t WHERE id = 2"
+    )
+    maniac("follow", "app.db", "--once")
+
+    assert "nothing was erased" in maniac("erase", "app.db", "--yes", code=1)
+    db.execute("VACUUM")
+    maniac("erase", "app.db", "--yes")
+
+    assert not marked()
 
 
 @case
@@ -276,9 +319,12 @@ def an_erasure_keeps_branches_and_a_key():
             sql(
                 f"SELECT maniac_merge('{name}'); SELECT maniac_branch_drop('{name}'); INSERT INTO t VALUES (0)"
             )
-        first = choice.randint(first, history(first)[0])
+        later = range(first, history(first)[0] + 1)
+        first = choice.choice(
+            [n for n in later if "free space" not in dict(remaining("--before", n))]
+        )
         expected = history(first)
-        remaining("--before", first, "--yes")
+        remaining("--before", first, "--yes", "--keep-holders")
         assert_kept(first, expected)
 
 

@@ -301,7 +301,8 @@ def set_back_before_the_mirror():
     db.executescript("CREATE TABLE t(id INTEGER PRIMARY KEY, secret); INSERT INTO t VALUES (1, 2)")
     duck = DuckDB(server.catalog)
     server.back_up()
-    duck(ATTACH.format("") + "; CALL maniac_map('shop', 't', exclude_columns := ['secret'])")
+    duck(ATTACH.format(""))
+    duck("CALL maniac_map('shop', 't', exclude_columns := ['secret'], keep_snapshots := true)")
     duck("CALL maniac_view('shop', 'n', 'SELECT count(*) AS n FROM t')")
 
     server.set_back()

@@ -83,6 +83,10 @@ FACTORS = {
 EXCUSED = {
     "mirror.lake": "the factor `target` sets it",
     "tiers.tiered": "the factor `target` sets it",
+    "mirror.admit": "the factor `schema_change` sets it",
+    "mirror.allow_plaintext": "the factor `mirror.keyfile` sets it",
+    "mapping.keep_snapshots": "the factors that choose columns set it",
+    "mapping.history_values": "it concerns a second mapping; see lake/form_changes.py",
     "tenants.branches": "it chooses ordinary mirrors; see mirror/tenants.py",
     "tenants.combine": "it adds views over ordinary mirrors; see mirror/tenants.py",
     "tenants.threads": "it schedules ordinary mirrors; see mirror/tenants.py",
@@ -341,6 +345,8 @@ class Life:
         for option in "target", "history_table", "soft_delete_table":
             if option in mapping:
                 mapping[option] = mapping[option].format(table)
+        if mapping.keys() & {"columns", "exclude_columns"}:
+            mapping["keep_snapshots"] = True
         # Soft deletes need a primary key.
         if table == "by_nothing":
             mapping.pop("soft_delete_table", None)
@@ -385,6 +391,10 @@ class Life:
             options["lake"] = "lake"
         if self.is_tiered:
             options["tiered"] = True
+        if self.levels["schema_change"] == "add":
+            options["admit"] = ["*.extra"]
+        if "keyfile" in options:
+            options["allow_plaintext"] = True
         if "cold_path" in options:
             options["cold_path"] = os.path.abspath(options["cold_path"])
         names = [self.mirror_table(table) if is_mapped else table for table in TABLES]
@@ -392,7 +402,7 @@ class Life:
             options[option] = dict.fromkeys(names, options[option])
 
         if "base_mirror" in options:
-            shared = ("keyfile", "lake", "database", "on_mismatch")
+            shared = ("keyfile", "allow_plaintext", "admit", "lake", "database", "on_mismatch")
             base = {name: options[name] for name in shared if name in options}
             base["config"] = "base.toml" if is_mapped else "plain.toml"
             self.duck(f"CALL maniac_attach('shop.maniac', schema := 'base'{arguments(base)})")

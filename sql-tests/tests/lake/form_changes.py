@@ -186,7 +186,8 @@ class Life:
 
     def mapping_call(self, function, definition):
         return f"""CALL {function}('shop', '{self.app.table}', filter := 'state <> ''state1''',
-            exclude_columns := {list(definition.excluded)}, history_table := 'past')"""
+            exclude_columns := {list(definition.excluded)}, history_table := 'past',
+            history_values := 'erase', keep_snapshots := true)"""
 
     def make(self, change):
         """Makes a change, and ends the process. Returns the definitions that may hold then."""
@@ -219,7 +220,9 @@ class Life:
         else:
             self.duck("CALL maniac_detach('shop')")
             self.app.commit()
-            self.app.sqlite.execute("SELECT maniac_erase('all history')")
+            self.app.sqlite.executescript(
+                "VACUUM; SELECT maniac_erase('all history', 'keep holders')"
+            )
             call = "CALL maniac_attach('shop.maniac', wait := false)"
 
         if not self.call_and_end(call):

@@ -439,14 +439,16 @@ def other_types_are_converted_or_refused():
             assert [row[0] for row in reader.read("casts", "t", where)] == [2], where
 
     run(
-        "CALL maniac_map('casts', 't', columns := ['id'], computed := {l: '[id::UINTEGER]', s: '{a: id}', m: 'MAP {''k'': id}'})"
+        "CALL maniac_map('casts', 't', columns := ['id'], keep_snapshots := true, computed := {l: '[id::UINTEGER]', s: '{a: id}', m: 'MAP {''k'': id}'})"
     )
     run("CALL maniac_iceberg('casts')")
     assert pyiceberg.read("casts", "t", "id = 2") == [(2, [2], {"a": 2}, [("k", 2)])]
     assert all(reader.read("casts", "t", "id = 2")[0][1] == [2] for reader in readers)
 
     # A table with nanoseconds is refused, while the other tables are still published.
-    run("CALL maniac_map('casts', 't', computed := {nanos: 'make_timestamp_ns(id)'})")
+    run(
+        "CALL maniac_map('casts', 't', columns := ['id'], computed := {nanos: 'make_timestamp_ns(id)'})"
+    )
     mirror.db.execute("INSERT INTO other VALUES (1)")
     refused(run, "CALL maniac_iceberg('casts')", "table t: column nanos has the type TIMESTAMP_NS")
     [(state, error)] = run("SELECT state, last_error FROM maniac_status(mirror := 'casts')")

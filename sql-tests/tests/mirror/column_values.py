@@ -199,8 +199,8 @@ def an_older_mirror_keeps_its_types_until_a_resync():
 
 
 @case
-def a_conversion_holds_back_no_table():
-    """A mapping that only converts a column holds back no new table. One that conceals it does."""
+def a_conversion_lets_no_table_wait():
+    """A mapping that only converts a column lets no new table wait. One that conceals it does."""
     harmless = [
         "x::TIMESTAMP",
         'try_cast(("X") AS DECIMAL(9, 2))::double precision',
@@ -269,7 +269,7 @@ def a_masked_column_is_protected_like_an_excluded_one():
 
         for table in run(f"SELECT table_name FROM duckdb_tables() WHERE schema_name = '{name}'"):
             assert "secret" not in "".join(run(f"FROM {name}.{table}")), (mask, change, table)
-        assert "mail" in "".join(
+        assert ("users.mail" if "RENAME" in change else "contacts") in "".join(
             run(
                 f"SELECT coalesce(stopped_tables, warnings) FROM maniac_status() WHERE mirror = '{name}'"
             )

@@ -17,7 +17,7 @@ const TABLES: [&str; 3] = ["numbered", "named", "clashing"];
 const MAPPINGS: [&str; 3] = [
     "",
     ", filter := 'a IS DISTINCT FROM 2'",
-    ", computed := {'c': 'b COLLATE NOCASE'}, exclude_columns := ['b']",
+    ", computed := {'c': 'b COLLATE NOCASE'}, exclude_columns := ['b'], keep_snapshots := true",
 ];
 
 /// Returns a random statement. With `mismatches`, it may widen or narrow a column.

@@ -41,7 +41,7 @@ fn an_interrupted_rollback_needs_no_repair() {
 
     for attempt in 1..=MAX_ATTEMPTS {
         duckdb
-            .run("CALL maniac_evolve('shop', 'orders', columns := ['id'])")
+            .run("CALL maniac_evolve('shop', 'orders', columns := ['id'], keep_snapshots := true)")
             .unwrap();
         assert_eq!(text(&mut duckdb, FINAL_STATE), "Done");
         writer

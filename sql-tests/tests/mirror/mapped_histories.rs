@@ -71,9 +71,11 @@ impl Case {
             reader: session(Kind::Sqlite),
             duckdb: session(Kind::Duckdb),
             attach: [
-                "CALL maniac_attach('shop.maniac', batch_interval := '20 ms')".to_string(),
+                "CALL maniac_attach('shop.maniac', batch_interval := '20 ms', admit := ['*'])"
+                    .to_string(),
                 format!(
-                    "{lake}; CALL maniac_attach('shop.maniac', schema := 'laked', lake := 'lake', mode := 'streaming')"
+                    "{lake}; CALL maniac_attach('shop.maniac', schema := 'laked', lake := 'lake', mode := 'streaming', \
+                     admit := ['*'])"
                 ),
             ],
             mappings: BTreeMap::new(),
@@ -224,7 +226,7 @@ impl Case {
         let column = self.dice.pick(&columns).clone();
         let name = quote(&column.name);
         let number = self.alterations.len();
-        // A table that loses a concealed column withholds its new ones, which the model lacks.
+        // The model does not follow a concealed column. planted_secrets.py does.
         let is_concealed = (0..MIRRORS.len())
             .filter_map(|mirror| self.mappings.get(&(table, mirror)))
             .any(|(mapping, _)| mapping.conceals(&column));
@@ -254,20 +256,23 @@ impl Case {
     fn map(&mut self, mirror: usize) {
         let table = *self.dice.pick(&TABLES);
         let columns = self.columns_at(table, i64::MAX);
+        let (before, _) = self
+            .mappings
+            .get(&(table, mirror))
+            .cloned()
+            .unwrap_or_default();
         let mapping = loop {
             let mapping = Mapping::random(&mut self.dice, table, &columns, mirror == 1);
-            if mapping.fits(&columns) {
+            let is_refused = columns
+                .iter()
+                .any(|column| mapping.reveals(&before, column));
+            if mapping.fits(&columns) && !is_refused {
                 break mapping;
             }
         };
         let call = mapping.call(MIRRORS[mirror].0, table);
 
         if self.dice.chance(50) {
-            let (before, _) = self
-                .mappings
-                .get(&(table, mirror))
-                .cloned()
-                .unwrap_or_default();
             self.evolve(
                 mirror,
                 table,

@@ -117,7 +117,7 @@ class Store:
         maniac("migrate", self.store, "change.sql")
 
     def erase(self):
-        maniac("erase", self.store, "--yes")
+        maniac("erase", self.store, "--yes", "--keep-holders")
 
     def new_key(self):
         self.control(f"SELECT maniac_rekey('{'b' * 64}'); SELECT maniac_checkpoint()")

@@ -300,7 +300,9 @@ def mappings():
     assert db(working) == [("a", 1, None), ("b", 1, 10)]
 
     os.remove("c.toml")
-    db("CALL maniac_map('tenants__a', 'orders', computed := {total: 'amount * 2'})")
+    db(
+        "CALL maniac_map('tenants__a', 'orders', columns := ['amount'], computed := {total: 'amount * 2'})"
+    )
     db.reaches(
         "SELECT tenant, total FROM tenants.orders WHERE tenant <> 'd' ORDER BY ALL",
         [("a", 20), ("b", 10), ("c", None)],

@@ -2,20 +2,19 @@
 
 use std::sync::Arc;
 
-use maniac_base::{BranchId, PageNo, PageSource, Version};
-use maniac_store::{Holder, Store, StoreError, VersionRef};
+use maniac_base::Version;
+use maniac_store::{ErasurePlan, Holder, Store, StoreError, VersionRef};
 use rusqlite::types::ValueRef;
 use serde_json::{Value, json};
 
 use super::call::Call;
 use super::drill::remove_abandoned_copy;
+use super::vacuumed::{is_vacuumed, last_vacuum};
 use crate::errors::{VfsError, VfsResult};
 
-/// The offset of the number of free pages in SQLite's header.
-const FREELIST_COUNT: usize = 36;
-
 pub(crate) fn erase(call: &Call<'_>) -> VfsResult<String> {
-    let dry_run = call.flag(1, "dry run")?;
+    let keeps_holders = call.raw(1) == "keep holders".into();
+    let dry_run = !keeps_holders && call.flag(1, "dry run")?;
     // NULL is an error, because a failed lookup must not erase everything.
     let missing =
         || VfsError::input("maniac_erase needs a version, a time, a tag or 'all history'");
@@ -37,20 +36,31 @@ pub(crate) fn erase(call: &Call<'_>) -> VfsResult<String> {
             Some(other) => store.refs().resolve(database.branch(), other)?,
         };
         let should_continue = call.should_continue();
-        let (plan, diverged) = maniac_remote::erase(store, first, dry_run, &should_continue)?;
+        let (mut plan, mut diverged) = maniac_remote::erase(store, first, true, &should_continue)?;
+        let unvacuumed = unvacuumed_branches(store, first)?;
+        if !dry_run {
+            if !keeps_holders {
+                refuse(
+                    holders(&plan, &diverged),
+                    "Or else keep them, with --keep-holders or 'keep holders'",
+                )?;
+            }
+            refuse(
+                unvacuumed.clone(),
+                "SQLite leaves deleted rows in that space",
+            )?;
+            (plan, diverged) = maniac_remote::erase(store, first, false, &should_continue)?;
+        }
 
         // List every place that may still hold the erased data.
-        let mut remaining = Vec::from_iter(plan.holders.iter().map(holder));
-        for url in &diverged {
-            let remedy = "delete this folder if you need none of its commits";
-            remaining.push(item("diverged history", url, remedy));
-        }
+        let mut remaining = holders(&plan, &diverged);
+        remaining.extend(unvacuumed);
         // `maniac_verify` restores a copy into the store's directory, which has the old history.
         if !dry_run && !remove_abandoned_copy(store)? {
             let remedy = "its copy is removed when it ends";
             remaining.push(item("verification", "running", remedy));
         }
-        remaining.extend(in_store(store, first)?);
+        remaining.extend(in_store(store)?);
         remaining.extend(elsewhere(store)?);
 
         let bucket = store.upload_state().remote()?.map(|remote| remote.url);
@@ -77,27 +87,61 @@ fn holder(holder: &Holder) -> Value {
     item(holder.kind, &holder.name, remedy)
 }
 
-/// Lists the places in the store, and beside its followed file, that may still hold erased data.
-/// `first` is the oldest version that is kept.
-fn in_store(store: &Arc<Store>, first: Version) -> VfsResult<Vec<Value>> {
-    let snapshot = store.snapshot(BranchId::MAIN, first)?;
-    let mut free_pages = [0; 4];
-    let mut items = Vec::new();
-    if snapshot.page_count() > 0 {
-        snapshot
-            .read(PageNo(1), FREELIST_COUNT, &mut free_pages)
-            .map_err(|error| VfsError::new(maniac_base::Kind::Corrupt, error.to_string()))?;
+/// Lists what keeps older versions in the store and in its bucket, whatever is erased.
+fn holders(plan: &ErasurePlan, diverged: &[String]) -> Vec<Value> {
+    let mut items = Vec::from_iter(plan.holders.iter().map(holder));
+    for url in diverged {
+        let remedy = "delete this folder if you need none of its commits";
+        items.push(item("diverged history", url, remedy));
     }
-    let remedy = "unless the rows were deleted with secure_delete on, run VACUUM, and then erase all history";
-    items.push(item(
-        "free space",
-        &format!(
-            "{} free pages, and the gaps in other pages",
-            u32::from_be_bytes(free_pages)
-        ),
-        remedy,
-    ));
+    items
+}
 
+/// Lists the branches whose free space may have deleted rows at `first`, the oldest kept version.
+fn unvacuumed_branches(store: &Arc<Store>, first: Version) -> VfsResult<Vec<Value>> {
+    let mut items = Vec::new();
+    // A younger branch starts from a kept version, or else is a holder.
+    for branch in store
+        .refs()
+        .branches()?
+        .iter()
+        .filter(|branch| branch.fork <= first)
+    {
+        let snapshot = store.snapshot(branch.id, first.min(branch.head))?;
+        if is_vacuumed(&snapshot)? {
+            continue;
+        }
+        let mut remedy = "run VACUUM, and then erase the history before it".to_owned();
+        if let Some(version) = last_vacuum(&snapshot)? {
+            remedy += &format!(
+                ". If the data was deleted before the VACUUM of version {version}, erase before that version"
+            );
+        }
+        items.push(item("free space", &branch.name, &remedy));
+    }
+    Ok(items)
+}
+
+/// Fails if there are `items`, because erased data would remain in them.
+fn refuse(items: Vec<Value>, advice: &str) -> VfsResult<()> {
+    if items.is_empty() {
+        return Ok(());
+    }
+    let describe = |item: &Value| {
+        let [kind, name, remedy] =
+            ["kind", "name", "remedy"].map(|key| item[key].as_str().unwrap_or_default());
+        format!("{kind} ({name}): {remedy}")
+    };
+    let places = Vec::from_iter(items.iter().map(describe));
+    Err(VfsError::input(format!(
+        "nothing was erased, because old data would remain in {}. {advice}",
+        places.join("; ")
+    )))
+}
+
+/// Lists the places in the store, and beside its followed file, that may still hold erased data.
+fn in_store(store: &Arc<Store>) -> VfsResult<Vec<Value>> {
+    let mut items = Vec::new();
     if let Some(file) = store.followed_file().path()? {
         for (suffix, remedy) in [
             ("-wal", "run PRAGMA wal_checkpoint(TRUNCATE)"),
@@ -169,7 +213,7 @@ fn elsewhere(store: &Store) -> VfsResult<Vec<Value>> {
         item(
             "mirrors",
             "if any",
-            "create DuckDB files again, and expire the snapshots of lakes",
+            "create DuckDB files again, and call maniac_erase for mirrors in lakes",
         ),
         item(
             "clones and copies",

@@ -20,6 +20,7 @@ mod storage;
 mod sync;
 mod transfer;
 mod undo;
+mod vacuumed;
 
 use std::sync::Arc;
 

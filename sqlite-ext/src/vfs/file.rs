@@ -17,9 +17,9 @@ use super::busy_handler::BusyHandler;
 use super::database::{Pragma, lock_level};
 use super::journal::Journal;
 use super::journal_names::JournalName;
-use super::statement::lock_purpose;
+use super::statement::{lock_purpose, runs_vacuum_into};
 use super::temporary::TemporaryFile;
-use super::waiting;
+use super::{vacuum_into, waiting};
 use crate::errors::{VfsError, VfsResult, catch_panic, print};
 use crate::last_error::{ErrorSlot, report};
 use crate::session::Session;
@@ -337,10 +337,14 @@ unsafe extern "C" fn lock(file: *mut ffi::sqlite3_file, level: c_int) -> c_int {
                 return Err(VfsError::input(message).on_opening());
             }
             // Drafts and journals are private, and need no lock.
+            let is_vacuum_into =
+                || level == ffi::SQLITE_LOCK_SHARED && runs_vacuum_into(connection);
             if let OpenFile::Temporary(file) = file {
+                vacuum_into::check(file.database.branch().store(), is_vacuum_into)?;
                 file.run(|database| database.lock(lock_level(level)))?;
             }
             if let OpenFile::Database(session) = file {
+                vacuum_into::check(session.database.store(), is_vacuum_into)?;
                 let locked = session.lock(
                     level,
                     (!connection.is_null()).then(|| connection.addr()),

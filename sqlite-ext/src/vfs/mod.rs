@@ -30,6 +30,7 @@ mod register;
 mod statement;
 mod temporary;
 mod uri;
+mod vacuum_into;
 mod waiting;
 
 pub(crate) use database::{Database, PROCESS, finish_uploads};

@@ -19,6 +19,7 @@ use super::parent::OwnVfs;
 use super::private_cache;
 use super::temporary::TemporaryFile;
 use super::uri::{self, PlainName, Request};
+use super::vacuum_into;
 use crate::errors::{VfsError, VfsResult, print};
 use crate::last_error::{ErrorSlot, report};
 use crate::session::Session;
@@ -208,7 +209,11 @@ fn open_request(request: &Request) -> VfsResult<OpenFile> {
         Some(name) if name.starts_with(TEMPORARY_PREFIX) => {
             Ok(OpenFile::Temporary(TemporaryFile::open(request, name)?))
         }
-        _ => Ok(OpenFile::Database(Box::new(Session::open(request)?))),
+        _ => {
+            let session = Session::open(request)?;
+            vacuum_into::note_opened(session.database.store());
+            Ok(OpenFile::Database(Box::new(session)))
+        }
     }
 }
 

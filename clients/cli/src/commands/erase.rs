@@ -1,16 +1,17 @@
-//! `maniac erase`: calls `maniac_erase`, and removes the caches that only the command knows.
+//! `maniac erase`: vacuums a store, calls `maniac_erase`, and removes the caches that only the command knows.
 
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use sqlite_maniac::Database;
 
 use crate::args::Erase;
 use crate::context::{Context, RunMode, Session};
 use crate::database::bucket_note;
 use crate::database::kept::{self, KeptReason};
 use crate::database::staging::{self, Staging};
-use crate::failure::Result;
+use crate::failure::{Failure, Result};
 use crate::mirror;
 use crate::output::escaped;
 use crate::results::Verbatim;
@@ -32,7 +33,15 @@ struct RemainingCopy {
     remedy: String,
 }
 
+/// The kind of a copy whose name is that of a branch which must be vacuumed.
+const FREE_SPACE: &str = "free space";
+
 impl RemainingCopy {
+    /// Returns true if an erasure is refused unless it may keep this copy.
+    fn is_holder(&self) -> bool {
+        ["tag", "branch", "diverged history"].contains(&self.kind.as_str())
+    }
+
     fn line(&self) -> String {
         format!(
             "\n  {} ({})\n      {}",
@@ -53,12 +62,29 @@ pub(crate) fn run(context: &Context, args: &Erase) -> Result {
     } else {
         RunMode::DryRun
     };
-    let sql = match mode {
-        RunMode::Apply => "SELECT maniac_erase(?)",
-        RunMode::DryRun => "SELECT maniac_erase(?, 'dry run')",
-    };
-    let report: Verbatim<Erasure> =
-        session.json(sql, [args.before.as_deref().unwrap_or("all history")])?;
+    let mut before = args.before.clone().unwrap_or("all history".into());
+    let mut report: Verbatim<Erasure> =
+        session.json("SELECT maniac_erase(?, 'dry run')", [&before])?;
+    // The pages of a followed file are the application's, and a vacuum cannot clear older versions.
+    let is_followed = !session
+        .records("SELECT 1 FROM maniac_capture", [])?
+        .is_empty();
+    let vacuums = args.before.is_none() && !is_followed;
+    if args.yes {
+        let is_refused = !args.keep_holders && report.remaining.iter().any(|copy| copy.is_holder());
+        if vacuums
+            && !is_refused
+            && let Some(version) = vacuum(&database, &report)?
+        {
+            before = version.to_string();
+        }
+        let sql = if args.keep_holders {
+            "SELECT maniac_erase(?, 'keep holders')"
+        } else {
+            "SELECT maniac_erase(?)"
+        };
+        report = session.json(sql, [&before])?;
+    }
 
     let local_copies = remaining_copies(&session, store, &report, mode)?;
     let mut lines = String::new();
@@ -67,7 +93,9 @@ pub(crate) fn run(context: &Context, args: &Erase) -> Result {
         lines += &copy.line();
         remaining.push(json!(copy));
     }
-    for copy in &report.remaining {
+    // A dry run need not ask for the vacuum that the erasure would run itself.
+    let needs_user = |copy: &&Verbatim<RemainingCopy>| !vacuums || copy.kind != FREE_SPACE;
+    for copy in report.remaining.iter().filter(needs_user) {
         lines += &copy.line();
         remaining.push(json!(copy));
     }
@@ -94,6 +122,27 @@ pub(crate) fn run(context: &Context, args: &Erase) -> Result {
     let mut json = report.json;
     json["remaining"] = remaining.into();
     context.output.done(&message, &json)
+}
+
+/// Vacuums the branches that need it. Returns the version of the last vacuum, if there was one.
+fn vacuum(database: &Database, report: &Erasure) -> Result<Option<i64>> {
+    let copies = report.remaining.iter();
+    let mut branches = Vec::from_iter(copies.filter(|copy| copy.kind == FREE_SPACE));
+    // Applications write mostly to `main`, so the erasure should begin right at its vacuum.
+    branches.sort_by_key(|copy| copy.name == "main");
+    let mut version = None;
+    for branch in branches {
+        let session = Session::new(database.branch(&branch.name)?);
+        session.records("VACUUM", []).map_err(|failure| {
+            let message = format!(
+                "nothing was erased, because {} cannot be vacuumed: {failure}. Run VACUUM in the application",
+                branch.name
+            );
+            Failure::new(failure.kind, message)
+        })?;
+        version = Some(session.head()?);
+    }
+    Ok(version)
 }
 
 /// Lists the copies of old data that only the command knows, each with its remedy. Except in a

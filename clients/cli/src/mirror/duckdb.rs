@@ -116,8 +116,10 @@ impl DuckDb {
         // The shell of DuckDB 2.0 would add a hint about that mode to the reason for its exit.
         command.env("DUCKDB_AGENT_MODE", "0");
         // The child may get another working directory, so it needs an absolute path.
-        if let Some(keyfile) = env::var_os("MANIAC_KEYFILE").filter(|path| !path.is_empty()) {
-            command.env("MANIAC_KEYFILE", std::path::absolute(keyfile)?);
+        for variable in ["MANIAC_KEYFILE", "MANIAC_MASK_KEYFILE"] {
+            if let Some(keyfile) = env::var_os(variable).filter(|path| !path.is_empty()) {
+                command.env(variable, std::path::absolute(keyfile)?);
+            }
         }
         configure(&mut command);
 

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use maniac_disk::os::process_access;
+use maniac_disk::os::{cache_directory, process_access};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::context::{is_url, link_target, source_name};
@@ -65,6 +65,31 @@ pub(crate) fn directory_of(store: &Path) -> io::Result<PathBuf> {
         format!("-mirrors-{user}")
     });
     Ok(path.into())
+}
+
+/// Returns the directories in which a service may keep its notes on the mirrors of a store: the one
+/// beside it, and for a URL or a read-only place one among the user's caches.
+pub(crate) fn service_directories(store: &Path) -> impl Iterator<Item = PathBuf> {
+    let resolved = resolved(store);
+    // Neither the branch nor the settings of a URL name another store.
+    let name = source_name(&resolved).map(|source| source.location);
+    let hash = maniac_base::checksum(name.unwrap_or_default().as_bytes());
+    let cached = cache_directory().map(|caches| caches.join(format!("served-{hash:016x}")));
+    directory_of(store).ok().into_iter().chain(cached)
+}
+
+/// Creates the first of the [`service_directories`] that this user can have.
+pub(crate) fn create_service_directory(store: &Path) -> io::Result<PathBuf> {
+    let mut error = io::Error::other("there is no directory for caches: set MANIAC_CACHE_DIR");
+    for directory in service_directories(store) {
+        let parent = directory.parent().unwrap_or(&directory);
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(parent);
+        match created.and_then(|()| create_private(&directory)) {
+            Ok(()) => return Ok(directory),
+            Err(failure) => error = failure,
+        }
+    }
+    Err(error)
 }
 
 /// Creates a directory that only this user can enter, or checks that the user owns it.

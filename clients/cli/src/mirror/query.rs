@@ -17,7 +17,7 @@ use super::cached;
 use super::client::{Mirror, served};
 use super::duckdb::find_program;
 use super::progress::with_progress;
-use super::serving_lock::ServingLock;
+use super::serving_lock::{Serving, ServingLock};
 use super::socket::POLL_INTERVAL;
 use crate::args::Query;
 use crate::context::{Context, Session, source_name, utf8};
@@ -97,6 +97,9 @@ fn blame_sql(mut failure: Failure) -> Failure {
 /// Returns the served mirror that the arguments select. Waits for one that is starting.
 fn find_served(args: &Query, branch: &str) -> Result<Option<Mirror>> {
     let path = &args.store;
+    if args.unserved {
+        return Ok(None);
+    }
     let store = store_of(path)?;
     let start = Instant::now();
     loop {
@@ -112,8 +115,18 @@ fn find_served(args: &Query, branch: &str) -> Result<Option<Mirror>> {
         if selected.is_some() || args.mirror.is_some() {
             return Ok(selected);
         }
-        if !ServingLock::exists(store.as_deref().unwrap_or(path), branch) {
-            return Ok(None);
+        match ServingLock::find(store.as_deref().unwrap_or(path), branch) {
+            Serving::Never => return Ok(None),
+            Serving::Now => {}
+            Serving::Earlier(lock) => {
+                let message = format!(
+                    "the service that mirrors {} is not running: start it, or add --unserved to query without its \
+                     mappings and views. If it is gone for good, delete {}",
+                    path.display(),
+                    lock.display()
+                );
+                return Err(Failure::new(Kind::Unavailable, message));
+            }
         }
 
         // The service cannot start its mirror without DuckDB either, so report that at once.
@@ -121,7 +134,7 @@ fn find_served(args: &Query, branch: &str) -> Result<Option<Mirror>> {
         if start.elapsed() > RESTART_TIMEOUT {
             let message = format!(
                 "a service mirrors {}, but that mirror is not running: see the service's log. To query \
-                 without its mappings and views, stop the service",
+                 without its mappings and views, add --unserved",
                 path.display()
             );
             return Err(Failure::new(Kind::Unavailable, message));

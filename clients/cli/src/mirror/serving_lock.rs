@@ -1,40 +1,47 @@
 //! Lets `maniac query` notice that a service's mirror is down.
 //!
 //! The command's own cache has none of a served mirror's mappings, so it must not answer in that
-//! mirror's place. While the mirror's process restarts, no socket shows that there is one. The
-//! service therefore holds a [`ServingLock`].
+//! mirror's place. While the mirror's process or its service is stopped, no socket shows that there
+//! is one. The service therefore holds a [`ServingLock`], whose file stays when it ends.
 
 use std::fs::{File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::files::{create_private, database_name, directory_of};
+use super::files::{create_service_directory, database_name, service_directories};
 
-/// A shared lock on a file beside a local store. It says that this user's service mirrors a branch
-/// of that store, until it is dropped.
+/// A shared lock on a file. It says that this user's service mirrors a branch of a store.
 pub(crate) struct ServingLock {
     _lock: File,
 }
 
+/// What the lock of a branch says about its service.
+pub(crate) enum Serving {
+    /// No service of this user has mirrored the branch.
+    Never,
+    /// A service runs. For a moment, another command that makes the same check looks alike.
+    Now,
+    /// A service has ended, and has left this file.
+    Earlier(PathBuf),
+}
+
 impl ServingLock {
     pub(crate) fn take(store: &Path, branch: &str) -> io::Result<ServingLock> {
-        let directory = directory_of(store)?;
-        create_private(&directory)?;
-        let lock = File::create(lock_path(&directory, branch))?;
+        let lock = File::create(lock_path(&create_service_directory(store)?, branch))?;
         lock.lock_shared()?;
         Ok(ServingLock { _lock: lock })
     }
 
-    /// Returns true if a service holds a claim. It can also be true for a moment because another
-    /// command makes the same check, so ask again before you rely on it.
-    pub(crate) fn exists(store: &Path, branch: &str) -> bool {
-        let Ok(directory) = directory_of(store) else {
-            return false;
-        };
-        let Ok(lock) = File::open(lock_path(&directory, branch)) else {
-            return false;
-        };
-        matches!(lock.try_lock(), Err(TryLockError::WouldBlock))
+    pub(crate) fn find(store: &Path, branch: &str) -> Serving {
+        for directory in service_directories(store) {
+            let path = lock_path(&directory, branch);
+            match File::open(&path).map(|lock| lock.try_lock()) {
+                Ok(Err(TryLockError::WouldBlock)) => return Serving::Now,
+                Ok(_) => return Serving::Earlier(path),
+                Err(_) => {}
+            }
+        }
+        Serving::Never
     }
 }
 

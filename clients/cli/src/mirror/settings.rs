@@ -54,7 +54,8 @@ pub(crate) struct MirrorSettings {
     /// The branch to mirror. The default is `main`.
     pub branch: Option<String>,
     /// The DuckDB file, which is not encrypted. By default, it is in the directory `STORE-mirrors`
-    /// beside the store. For an encrypted store or a URL, the default is a database in memory.
+    /// beside the store. For an encrypted store or a URL, the default is a database in memory, and
+    /// a file for the former needs `allow_plaintext` among the `options`.
     pub database: Option<PathBuf>,
     /// The catalog of the DuckLake that gets the tables: `FILE`, `sqlite:FILE`, `postgres:host=...`
     /// or `postgresql://...`. Each served mirror is a process, so only a catalog in PostgreSQL can

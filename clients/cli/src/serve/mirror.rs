@@ -19,7 +19,9 @@ use crate::context::{Context, is_url, utf8};
 use crate::failure::{Failure, FailureKind, Result, at_path};
 use crate::mirror::client::Label;
 use crate::mirror::duckdb::DuckDb;
-use crate::mirror::files::{create_private, database_name, directory_of, is_encrypted, resolved};
+use crate::mirror::files::{
+    create_private, create_service_directory, database_name, directory_of, is_encrypted, resolved,
+};
 use crate::mirror::serving_lock::ServingLock;
 use crate::mirror::settings::{LAKE_ALIAS, MirrorSettings};
 use crate::mirror::socket::{MAX_MIRRORS, Socket, parse_answer};
@@ -27,6 +29,8 @@ use crate::mirror::sql::{call, invocation, literal};
 use crate::output::service_log::{ProblemLog, log};
 use crate::signals;
 
+/// The variable in which DuckDB's extension looks for the path of a mirror's record.
+const RECORD_VARIABLE: &str = "MANIAC_SERVED_RECORD";
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The process is restarted after this many checks without memory. Until then the mirror retries by
 /// itself, because a query may release its memory.
@@ -76,9 +80,8 @@ impl MirrorService {
     /// Keeps `maniac query` from using its own cache while this mirror is down.
     fn take_serving_lock(&mut self) {
         let settings = &self.settings;
-        if self.serving_lock.is_none() && settings.is_local() && !settings.has_tenants {
-            // The mirror may lie elsewhere because the store's directory is read-only. It must then
-            // run without a claim.
+        if self.serving_lock.is_none() && !settings.has_tenants {
+            // A service that can write nowhere must run without a claim.
             self.serving_lock = ServingLock::take(&settings.store, settings.branch()).ok();
         }
     }
@@ -119,12 +122,28 @@ impl MirrorService {
         Ok(Some(directory.join(database_name("served", name))))
     }
 
+    /// Returns the file in which a mirror in memory records the tables and columns that it may show.
+    fn record_file(&self) -> PathBuf {
+        let MirrorSettings { store, name, .. } = &self.settings;
+        // Only a mirror that conceals something writes the file, and reports if it cannot.
+        let directory = create_service_directory(store);
+        let directory = directory.unwrap_or_else(|_| self.settings.directory.clone());
+        let name = database_name("served", name);
+        directory.join(name).with_extension("json")
+    }
+
     fn start_process(&mut self) -> Result<DuckDb> {
         let database = self.database();
         // The store may have been created only during that call.
         self.take_serving_lock();
+        let database = database?;
+        let record = match (&database, &self.settings.lake) {
+            (None, None) => Some(self.record_file()),
+            _ => None,
+        };
         // `None` keeps DuckDB's default block size.
-        DuckDb::start(database?.as_deref(), None, |command| {
+        DuckDb::start(database.as_deref(), None, |command| {
+            command.envs(record.map(|path| (RECORD_VARIABLE, path)));
             command.current_dir(&self.settings.directory);
             if self.settings.quack.is_some() {
                 // httpfs would copy the backup's credentials into settings, so hide them.

@@ -36,10 +36,13 @@ use crate::mirror::Mirror;
 use crate::options::MirrorOptions;
 use crate::pipeline::Pipeline;
 use crate::plan::{Jump, OnFailedMapping};
+use crate::privacy::permissions::{self, PrivateWal};
+use crate::privacy::{encryption, mask};
 use crate::read::table_filter;
 use crate::source_views::SourceViews;
 use crate::state::MirrorState;
 use crate::state::mapper::Mapper;
+use crate::state::record_file::RecordFile;
 use crate::tiers::lake_definition;
 use crate::tiers::lake_tier::LakeTier;
 
@@ -176,6 +179,7 @@ pub fn attach(
         progress,
     };
     let wants_iceberg = options.iceberg;
+    protect_copy(&mut applier, mirror, inspection.has_mirror())?;
     // Do not audit under a new policy: the values that the former policy has replaced would look
     // like a client's writes.
     let needs_audit = !options.resync
@@ -229,6 +233,18 @@ pub fn attach(
         overdue_work: None,
     };
     Ok((pipeline, loaded))
+}
+
+/// Keeps the mirror from becoming more open than its source. An existing one stays as it is.
+fn protect_copy(applier: &mut Applier, mirror: &Mirror, exists: bool) -> Result<()> {
+    let session = applier.sink().session();
+    let _lake = mirror.lake_lock.as_deref().map(Mutex::lock);
+    if !exists {
+        encryption::check_new_mirror(session, mirror)?;
+        permissions::restrict_new_mirror(session, mirror)?;
+    }
+    applier.private_wal = PrivateWal::of(session, &mirror.target)?;
+    Ok(())
 }
 
 /// Fails if the lake tier would apply versions under another `on_mismatch` than the hot tier did.
@@ -411,6 +427,7 @@ impl Bootstrap<'_> {
             (None, Some(given)) if inspection.needs_rebuild() => Mapper::new(given.clone()),
             (None, _) => Mapper::default(),
         };
+        mask::check_key(cx.state.mapper.lineage(), options.resync)?;
         *cx.source_views =
             session.with_lakes_paused(|session| SourceViews::find(session, target))?;
 
@@ -464,10 +481,15 @@ impl Bootstrap<'_> {
             _ => OnFailedMapping::Continue,
         };
         let given = options.mappings;
-        let mut mapper = match predecessor {
-            Some(predecessor) => inherit::mapper(&predecessor.definition, given.as_ref()),
-            None => Mapper::new(given.clone().unwrap_or_default()),
+        let record_file = RecordFile::of_process();
+        let record = record_file.as_ref().map(RecordFile::read).transpose()?;
+        let mut mapper = match (predecessor, record.flatten()) {
+            (Some(predecessor), _) => inherit::mapper(&predecessor.definition, given.as_ref()),
+            (None, Some(record)) => inherit::recorded_mapper(&applier.context(), record, given)?,
+            (None, None) => Mapper::new(given.unwrap_or_default()),
         };
+        // A mirror in memory has no values of an earlier key.
+        mask::check_key(mapper.lineage(), options.resync || record_file.is_some())?;
         let mappings = mapper.mappings().clone();
         if self.is_lake_tier {
             mapper = mapper.for_lake_tier();
@@ -546,6 +568,12 @@ impl Bootstrap<'_> {
         if loaded.is_err() && has_created_schema {
             let _lake = self.lake_lock.map(Mutex::lock);
             drop_empty_schema(applier.connection());
+        }
+        if loaded.is_ok()
+            && let Some(file) = record_file
+        {
+            file.write(applier.state())?;
+            applier.record = Some(file);
         }
         loaded
     }

@@ -4,16 +4,19 @@ use std::sync::Arc;
 
 use maniac_base::{Presence, Version};
 use maniac_model::error::Result;
-use maniac_model::schema::Mappings;
+use maniac_model::schema::{Mappings, NextSchema};
 use maniac_model::source::Source;
 use maniac_sink::{Connection, Sink};
 use maniac_views::{Functions, MaterializedViews, ViewDefinitions};
 
 use crate::definition::Definition;
 use crate::definition::predecessor::Predecessor;
+use crate::execute::context::Context;
 use crate::history;
+use crate::plan::MappingChange;
 use crate::state::MirrorState;
 use crate::state::mapper::Mapper;
+use crate::state::record_file::Record;
 
 /// The version at which a schema loads the tables of an inherited definition.
 #[derive(Clone, Copy)]
@@ -88,9 +91,57 @@ pub(crate) fn mapper(definition: &Definition, given: Option<&Mappings>) -> Mappe
         }
     }
     *mapper.mappings_mut() = given.clone();
-    mapper.clear_lineage();
+    mapper.edit_lineage(|lineage| lineage.keep_concealed(&definition.mappings));
     mapper.raise_number(definition.number);
     mapper
+}
+
+/// Returns the mapper of a served mirror in memory, which continues the `record` of its last run
+/// at the source's head. The `given` mappings replace the recorded ones.
+pub(crate) fn recorded_mapper(
+    cx: &Context,
+    record: Record,
+    given: Option<Mappings>,
+) -> Result<Mapper> {
+    let recorded_at = Version(record.version);
+    let head = cx.source.head()?;
+    let tables = cx.source.tables(head)?;
+    let mut renames = Vec::new();
+    if recorded_at < head {
+        let branch = cx.source.identity();
+        renames = cx.source.renamed((&branch, recorded_at), head)?;
+    }
+    let mut mapper = Mapper::new(record.mappings);
+    mapper.set_lineage(record.lineage);
+    let next = NextSchema {
+        renames: &renames,
+        ..NextSchema::of(&tables)
+    };
+    mapper.follow(cx.options.admission_rules(), next, recorded_at);
+
+    let Some(given) = given else {
+        return Ok(mapper);
+    };
+    let former = mapper.mappings().clone();
+    let change = MappingChange {
+        lineage: mapper.lineage(),
+        former: &former,
+        given: &given,
+        newest: &tables,
+    };
+    change.lineage.check_renames(&former, &given)?;
+    for table in &tables {
+        change.check_revealed(table)?;
+    }
+    // A new mapping is written for this very table, so that need not be held back.
+    for table in &tables {
+        if given.get(&table.name) != former.get(&table.name) {
+            mapper.edit_lineage(|lineage| lineage.trust(table));
+        }
+    }
+    mapper.edit_lineage(|lineage| lineage.keep_concealed(&former));
+    *mapper.mappings_mut() = given;
+    Ok(mapper)
 }
 
 /// Gives a mirror inherited views, which are still to be computed.
@@ -109,7 +160,7 @@ pub(crate) fn views(
 }
 
 /// Copies the predecessor's histories in the transaction of the initial load, without the columns
-/// that `mappings` leave out.
+/// that `mappings` erase.
 pub(crate) fn histories(
     connection: &Connection,
     Predecessor {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use maniac_base::Version;
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{
-    Lineage, Mapping, Mappings, MirrorTable, OnMismatch, Selection, Tables, fit,
+    Lineage, Mapping, Mappings, MirrorTable, NextSchema, OnMismatch, Selection, Tables, fit,
 };
 use maniac_model::source::{Commit, Identity, Row};
 use maniac_sink::netting::{Net, Nets};
@@ -150,10 +150,13 @@ impl Overlay {
                 );
             }
             cx.state.mapper.set_lineage(forked.lineage.clone());
-            cx.state
-                .mapper
-                .follow_exclusions(&cx.options.selection, &[], &renamed);
-            cx.state.mapper.move_mappings(&renamed, &[], forked.version);
+            let next = NextSchema {
+                tables: &cx.source.tables(head)?,
+                renames: &renamed,
+                commit: None,
+            };
+            let rules = cx.options.admission_rules();
+            cx.state.mapper.follow(rules, next, forked.version);
         }
         cx.state.views = forked.views.clone();
         for (from, to) in renamed

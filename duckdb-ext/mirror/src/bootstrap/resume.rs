@@ -152,8 +152,14 @@ pub(crate) fn resume(
     let lacks_table = selected
         .iter()
         .any(|table| table.is_virtual && applier.state().tables.position(&table.name).is_none());
+    // The lineage changes with the option `admit`, and if an earlier release has stored it.
+    let mapper = &applier.state().mapper;
+    let mut updated = mapper.clone();
+    let rules = applier.options().admission_rules();
+    updated.update_lineage(rules, version, || applier.source().tables(version))?;
+    let has_new_lineage = !updated.is_unchanged_since(mapper);
     // Applying the same mappings again loads the missing tables, and retries the stopped ones.
-    if has_new_selection || lacks_table || !applier.state().mapper.stopped().is_empty() {
+    if has_new_selection || lacks_table || has_new_lineage || !mapper.stopped().is_empty() {
         applier.configure(applier.mappings().clone(), progress)?;
     }
     row_counts(applier)
@@ -340,7 +346,7 @@ pub(crate) fn configure_ahead(
             session, target, ..
         } = cx.sink.connection();
         // Only the error matters. `form` resolves the mapping and lets DuckDB check it.
-        let mapping = cx.state.mapper.lineage().mapping_for(&mappings, source);
+        let mapping = cx.state.mapper.lineage().future_mapping(&mappings, source);
         form(session, target, mapping, source, None)?;
     }
 

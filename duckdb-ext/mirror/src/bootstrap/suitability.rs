@@ -19,6 +19,7 @@ use crate::definition::RecordedHistory;
 use crate::definition::predecessor::Predecessor;
 use crate::mirror::Mirror;
 use crate::options::MirrorOptions;
+use crate::plan::MappingChange;
 use crate::state::evolution::Stage;
 use crate::tiers::planner::check_rules;
 
@@ -63,6 +64,23 @@ pub(crate) fn check(
         session
             .with_lakes_paused(|session| check_histories(session, options, old))
             .map_err(refusal)?;
+    }
+    if let Some(given) = given {
+        let tables = mirror.source.tables(mirror.source.head()?)?;
+        let change = MappingChange {
+            lineage: &old.definition.lineage,
+            former: &old.definition.mappings,
+            given,
+            newest: &tables,
+        };
+        let columns_of = |history: &str| {
+            let columns = old.target.columns(session, history)?;
+            Some(Vec::from_iter(columns.into_iter().map(|(name, _)| name)))
+        };
+        for table in &tables {
+            change.check_revealed(table)?;
+            change.check_history(table, columns_of)?;
+        }
     }
 
     let Some(link) = link else {

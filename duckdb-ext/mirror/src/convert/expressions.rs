@@ -21,6 +21,8 @@ use maniac_model::sql::{Joined, Name, Sql, ident, literals, sql};
 use maniac_sink::Target;
 use maniac_views::row_expression::{self, Refusal, Uses};
 
+use crate::privacy::mask;
+
 /// Functions of the session or the time that DuckDB lists as consistent, or does not list.
 const SESSION_DEPENDENT: [&str; 16] = [
     "age",
@@ -153,6 +155,9 @@ pub(crate) fn project(
 ) -> Result<()> {
     let mut names = BTreeSet::new();
     for (key, expression) in mapping.expressions() {
+        if let Some(reason) = mask::missing_key(expression) {
+            return Err(table_error(&table.source, MappingError::new(key, reason)));
+        }
         // The outer error is DuckDB's failure, and the inner one the reason why the expression is
         // refused.
         match read(session, expression)? {

@@ -321,7 +321,11 @@ pub(crate) fn mismatch_error<'v>(
         table: table.source.to_string(),
         column: shape.source.to_string(),
         key: table.key_text(key),
-        value: show(value),
+        value: if table.conceals(column) {
+            format!("a concealed {}", class(value))
+        } else {
+            show(value)
+        },
         wanted: shape.column_type.to_string(),
     }
 }
@@ -465,8 +469,8 @@ fn add(
         let value = std::mem::take(slot);
         let key = table.key_text(key.iter().cloned());
         let reason = reason(&value, shape.column_type);
-        // Every value has a form as text.
-        let text = fit(&value, ColumnType::Varchar);
+        // Every value has a form as text, but that of a concealed column must not appear.
+        let text = fit(&value, ColumnType::Varchar).filter(|_| !table.conceals(*column));
         writer.push([
             Cell::Integer(at.0 as i64),
             Cell::Bytes(table.name.as_bytes()),

@@ -5,7 +5,7 @@ pub(crate) mod predecessor;
 use maniac_base::Version;
 use maniac_duckdb_host::Session;
 use maniac_model::error::Result;
-use maniac_model::schema::{BACKUP_TABLE, Lineage, Mappings};
+use maniac_model::schema::{BACKUP_TABLE, HistoryValues, Lineage, Mappings};
 use maniac_model::sql::Name;
 use maniac_sink::{Connection, Target, state};
 use maniac_views::ViewDefinitions;
@@ -149,12 +149,15 @@ impl Definition {
     }
 
     /// Returns the columns that a copy of a history must lack, because the mapping that continues
-    /// it leaves them out. Each is listed by its name in the source, and by any that this
+    /// it leaves them out and erases them. Each is listed by its name in the source, and by any that this
     /// definition gives it.
     pub(crate) fn omitted_columns(&self, history: &str, mappings: &Mappings) -> Vec<Name> {
         let Some((table, mapping)) = mappings.with_history(history) else {
             return Vec::new();
         };
+        if mapping.history_values != Some(HistoryValues::Erase) {
+            return Vec::new();
+        }
         let mut names = self.lineage.omitted_columns(table, mapping);
         if let Some(own) = self.mappings.get(table) {
             let renamed = names.iter().filter_map(|name| own.rename.get(name));

@@ -73,6 +73,9 @@ impl Evolver {
         };
         applier.check_alias(table, &new.mapping)?;
         let evolved = evolved_table(&applier.context(), &new)?;
+        let mut mappings = applier.mappings().clone();
+        mappings.set(table, new.mapping.clone());
+        (applier.context()).plan(|planner| planner.check_omissions(&mappings))?;
         let keeps_name = applier
             .state()
             .name_of(table)
@@ -468,23 +471,15 @@ impl Evolver {
             cx.state.tables.add(table);
             // The old mapping's history ends here, unless the new one continues it.
             cx.state.mapper.open_gap(source, at);
+
+            // Record the new mapping, which also says what its history keeps.
+            let mapper = &mut cx.state.mapper;
+            mapper.mappings_mut().set(source, evolution.mapping.clone());
+            mapper.update_lineage(cx.options.admission_rules(), at, || cx.source.tables(at))?;
             if let Some(index) = cx.state.tables.position(source) {
                 // The mapping may change any row, so `None` makes the table's history compare all
                 // rows.
                 history::rows::record(cx.sink, cx.state, index, at, None)?;
-            }
-
-            // Record the new mapping.
-            cx.state
-                .mapper
-                .mappings_mut()
-                .set(source, evolution.mapping.clone());
-            let selected = cx.selected_tables(at)?;
-            cx.state.mapper.start_lineage(|_| Ok(selected.clone()))?;
-            for table in selected {
-                if table.name == *source {
-                    cx.state.mapper.trust(&table);
-                }
             }
             let successors = vec![(source.clone(), source.clone())];
             for (from, to) in
@@ -613,8 +608,8 @@ fn evolved_table(cx: &Context, evolution: &Evolution) -> Result<MirrorTable> {
 
     let mut mappings = Mappings::default();
     mappings.set(table, mapping.clone());
-    // Refuse a mapping under which the table might reveal a concealed column.
-    if let Some(reason) = cx.state.mapper.lineage().leak(&mappings, &source) {
+    let lineage = cx.state.mapper.lineage();
+    if let Some(reason) = lineage.held_back(&mappings, table) {
         return Err(Error::HeldBack {
             table: source.name.into(),
             reason,
@@ -630,7 +625,7 @@ fn evolved_table(cx: &Context, evolution: &Evolution) -> Result<MirrorTable> {
         .position(&source.name)
         .map(|index| &*cx.state.tables[index]);
     // `form` returns `None` for an empty mapping, which turns the table back into a plain copy.
-    let mapping = cx.state.mapper.lineage().mapping_for(&mappings, &source);
+    let mapping = lineage.recorded_mapping(&mappings, table);
     if let Some(mapped) = form(session, target, mapping, &source, former)? {
         return Ok(mapped);
     }

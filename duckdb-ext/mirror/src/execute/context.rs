@@ -10,6 +10,7 @@ use maniac_sink::{Operation, Sink, downcast, state};
 
 use crate::convert::rejects::Rejects;
 use crate::plan::Planner;
+use crate::privacy::mask;
 use crate::read::facts::MirrorFacts;
 use crate::source_views::SourceViews;
 use crate::state::MirrorState;
@@ -79,6 +80,7 @@ impl Context<'_> {
         if self.state.mapper.is_unchanged_since(&before.mapper) {
             return Ok(());
         }
+        mask::record_key(&mut self.state.mapper);
         self.state.mapper.write(self.sink)
     }
 

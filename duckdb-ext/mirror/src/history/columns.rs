@@ -11,7 +11,9 @@
 //! rowid cannot, so the old keys that are no integers move to a column of their own.
 
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::{History, HistoryKind, Mapping, MirrorTable, Step, Tables, masks};
+use maniac_model::schema::{
+    History, HistoryKind, HistoryValues, Mapping, MirrorTable, Step, Tables,
+};
 use maniac_model::sql::{Joined, Name, Sql, ident, sql};
 use maniac_sink::{Connection, HistoryLayout, Operation, Sink, reuse, state};
 
@@ -446,14 +448,16 @@ impl<'a> HistoryColumns<'a> {
         Ok(alteration)
     }
 
-    /// Returns the columns whose old values the history must lose under `mapping`, because each
-    /// later write of their rows would put those values into new files.
+    /// Returns the columns whose old values the history loses, if `mapping` erases what it conceals.
     ///
     /// # Errors
     /// Fails if the mapping has just concealed a column, and the history has others that the table
     /// no longer has. One of those may be the same column under an earlier name.
     fn dropped_columns(&self, mapping: &Mapping) -> Result<Vec<Name>> {
-        let mut dropped = self.omitted_columns()?;
+        if mapping.history_values != Some(HistoryValues::Erase) {
+            return Ok(Vec::new());
+        }
+        let mut dropped = self.omitted_columns(mapping)?;
         let former = former_mapping(self.connection, &self.history.name)?;
         let Some(former) = former.filter(|former| former != mapping) else {
             return Ok(dropped);
@@ -461,7 +465,9 @@ impl<'a> HistoryColumns<'a> {
         for (name, _) in &self.columns {
             let mut sources = self.table.columns.iter();
             let is_of_source = sources.any(|column| column.name == *name);
-            if is_of_source && masks(mapping, name) && !masks(&former, name) {
+            let has_plain_values =
+                !former.masks(name) || former.history_values == Some(HistoryValues::Keep);
+            if is_of_source && mapping.masks(name) && has_plain_values {
                 dropped.push(name.clone());
             }
         }
@@ -498,12 +504,14 @@ impl<'a> HistoryColumns<'a> {
     }
 
     /// Returns the history's columns that the source still has, but the mapping leaves out.
-    fn omitted_columns(&self) -> Result<Vec<Name>> {
+    fn omitted_columns(&self, mapping: &Mapping) -> Result<Vec<Name>> {
         let Connection {
             session, target, ..
         } = self.connection;
         let mut omitted = self.table.columns.clone();
-        omitted.retain(|column| !self.is_shown(&column.name));
+        // A waiting column is not shown either, but the user has not asked to erase it.
+        let chosen = mapping.chosen();
+        omitted.retain(|column| !self.is_shown(&column.name) && !chosen.has(&column.source));
         if omitted.is_empty() {
             return Ok(Vec::new());
         }

@@ -67,6 +67,14 @@ impl IcebergExport {
         self.publisher.report(applier.connection(), outcome)
     }
 
+    /// Publishes all tables as new ones, and releases every file of the earlier publications. Even
+    /// the manifests of a current snapshot have the bounds of the files that it has removed.
+    pub(crate) fn publish_anew(&mut self, applier: &mut Applier) -> Result<()> {
+        self.publisher.start_over(applier.connection())?;
+        self.invalidate();
+        self.publish(applier, None)
+    }
+
     fn try_publish(&mut self, applier: &mut Applier, retention: Option<Duration>) -> Result<()> {
         applier.reconcile()?;
         let publication = Publication {

@@ -16,6 +16,7 @@ pub(crate) fn run(applier: &mut Applier, request: &MaintenanceRequest) -> Result
     applier.reconcile()?;
     // Check that the lake's catalog has not lost any of the mirror's commits.
     applier.connection().verify()?;
+    let histories = protect_histories(&applier.context())?;
     let Context {
         sink,
         state,
@@ -31,16 +32,6 @@ pub(crate) fn run(applier: &mut Applier, request: &MaintenanceRequest) -> Result
         .collect();
     // The record of an evolution outlives its shadow, so keep only the tables that exist.
     shadows.retain(|name| sink.target().columns(sink.session(), name).is_some());
-    let histories = [
-        state.history_names(),
-        lake_definition::table_names(sink.connection())?,
-    ]
-    .concat();
-    // The source cannot supply these tables again, so the lake must protect their files during
-    // commits.
-    sink.connection().with_continuity(|continuity| {
-        continuity.files().histories = histories.iter().map(Name::to_string).collect()
-    });
     let others = [state.views.tables(), histories, shadows].concat();
 
     let Some(lake) = downcast_mut::<DuckLakeSink>(sink) else {
@@ -59,4 +50,19 @@ pub(crate) fn run(applier: &mut Applier, request: &MaintenanceRequest) -> Result
             .with_continuity(Continuity::mark_in_doubt);
     }
     outcome
+}
+
+/// Returns the tables that the source cannot supply again, and has the lake protect their files
+/// during commits.
+pub(super) fn protect_histories(cx: &Context) -> Result<Vec<Name>> {
+    let connection = cx.sink.connection();
+    let histories = [
+        cx.state.history_names(),
+        lake_definition::table_names(connection)?,
+    ]
+    .concat();
+    connection.with_continuity(|continuity| {
+        continuity.files().histories = histories.iter().map(Name::to_string).collect()
+    });
+    Ok(histories)
 }

@@ -17,6 +17,9 @@ pub(crate) trait Facts {
     /// Returns all tables that the source has at a version.
     fn source_tables(&self, at: Version) -> Result<Vec<SourceTable>>;
 
+    /// Returns all tables that the source has at its newest version.
+    fn newest_tables(&self) -> Result<Vec<SourceTable>>;
+
     /// Returns the renames of tables that the source can prove between two versions.
     fn source_renames(&self, from: Version, to: Version) -> Result<Vec<TableChange>>;
 

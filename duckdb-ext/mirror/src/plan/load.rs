@@ -3,8 +3,8 @@
 use maniac_base::Version;
 use maniac_model::error::Result;
 use maniac_model::reload::ReloadReason;
-use maniac_model::schema::{MirrorTable, Step, Tables};
-use maniac_model::source::{SourceTable, TableChange};
+use maniac_model::schema::{MirrorTable, NextSchema, Step, Tables};
+use maniac_model::source::SourceTable;
 use maniac_sink::Drift;
 
 use super::planner::Planner;
@@ -48,7 +48,7 @@ impl Planner<'_> {
                 self.schema.push(SchemaStep::RenameInViews { from, to });
             }
         }
-        self.start_lineage(at)?;
+        self.update_lineage(at)?;
         self.load_all(
             at,
             ReloadReason::NewTable,
@@ -149,8 +149,7 @@ impl Planner<'_> {
                 }
                 Err(error) => return Err(error),
             };
-            // A table that can be mirrored again enters the lineage, and replaces its stopped copy.
-            self.mapper.accept(&source);
+            // A table that can be mirrored again replaces its stopped copy.
             self.drop_stopped(&source.name);
             match mapped {
                 Some(mapped) => mapped_tables.push(mapped),
@@ -196,68 +195,49 @@ impl Planner<'_> {
             .collect()
     }
 
-    /// Takes the exclusions, the mappings and the histories to the version `at`, without the
-    /// commits in between.
-    fn skip_versions(&mut self, Jump { from, common }: Jump, at: Version) -> Result<Successors> {
-        // Renames can be proved only if the source's history has the version to start from.
-        let has_diverged = common.is_some();
-        if !has_diverged {
-            self.follow_missed_exclusions(from, at)?;
-        }
-        self.start_lineage(at)?;
-        let tables = self.facts.source_tables(at)?;
-        let changes = self
-            .mapper
-            .lineage()
-            .changes_to(&tables, &self.options.selection);
-        let (proved, after) = if has_diverged {
-            (Vec::new(), at)
-        } else {
-            (self.proved_renames(&changes, from, at)?, from)
-        };
+    /// Takes the lineage, the mappings and the histories to the version `at`, without the commits
+    /// in between.
+    fn skip_versions(&mut self, jump: Jump, at: Version) -> Result<Successors> {
+        let Jump { from, common } = jump;
+        let rules = self.options.admission_rules();
+        let mut successors = Vec::new();
+        if self.mapper.keeps_lineage(rules.selection) {
+            let tables = self.facts.source_tables(at)?;
+            // Renames can be proved only if the source's history has the version to start from.
+            let renames = if common.is_none() && from < at {
+                self.facts.source_renames(from, at)?
+            } else {
+                Vec::new()
+            };
+            let seen = self.seen_tables(&tables);
+            self.mapper.start_lineage(rules.selection, || Ok(seen))?;
 
-        let mut successors = successors_in(&proved);
-        successors.extend(self.mapper.move_mappings(&changes, &proved, after));
+            let next = NextSchema {
+                tables: &tables,
+                renames: &renames,
+                commit: None,
+            };
+            let after = if common.is_some() { at } else { from };
+            let moves = self.mapper.follow(rules, next, after);
+            successors = successors_in(&self.selected_changes(&renames));
+            successors.extend(moves);
+        }
         self.mapper.add_gaps(common.unwrap_or(from), at);
         Ok(successors)
     }
 
-    /// Keeps the tables excluded that have other names at a version which the mirror reaches
-    /// without reading its commits. That is known only while the source has the version `from`.
-    fn follow_missed_exclusions(&mut self, from: Version, at: Version) -> Result<()> {
-        let selection = &self.options.selection;
-        if selection.exclude.is_empty() || from >= at {
-            return Ok(());
+    /// Returns the tables from which a lineage starts when the mirror skips versions, given the
+    /// `newest` ones. The user has seen those that the mirror has, or all if it is new.
+    fn seen_tables(&self, newest: &[SourceTable]) -> Vec<SourceTable> {
+        let mirrored = &self.before.tables;
+        if mirrored.is_empty() {
+            return newest.to_vec();
         }
-        let Ok(earlier) = self.facts.source_tables(from) else {
-            return Ok(());
-        };
-
-        let tables = self.facts.source_tables(at)?;
-        let has = |tables: &[SourceTable], name: &str| {
-            tables.iter().any(|table| table.name.is_spelled(name))
-        };
-        let mut changes = self.facts.source_renames(from, at)?;
-        let renamed_from =
-            Vec::from_iter(changes.iter().filter_map(|change| change.before.clone()));
-        let renamed_to = Vec::from_iter(changes.iter().filter_map(|change| change.after.clone()));
-        for old in &earlier {
-            if !has(&tables, &old.name) && !renamed_from.contains(&old.name) {
-                changes.push(TableChange {
-                    before: Some(old.name.clone()),
-                    after: None,
-                });
-            }
-        }
-        for table in tables {
-            if !has(&earlier, &table.name) && !has(&renamed_to, &table.name) {
-                changes.push(TableChange {
-                    before: None,
-                    after: Some(table),
-                });
-            }
-        }
-        self.mapper.follow_exclusions(selection, &earlier, &changes);
-        Ok(())
+        let earlier = self.facts.source_tables(self.before.version);
+        let mut tables = earlier.unwrap_or_else(|_| newest.to_vec());
+        tables.retain(|table| {
+            mirrored.position(&table.name).is_some() || self.mapper.is_stopped(&table.name)
+        });
+        tables
     }
 }

@@ -6,6 +6,7 @@ use maniac_model::schema::{Mapping, Mappings};
 use maniac_model::source::SourceTable;
 use maniac_model::sql::Name;
 
+use super::omissions::MappingChange;
 use super::planner::Planner;
 use super::recovery::FailedMappings;
 use super::steps::{Plan, SchemaStep, ViewStep, Watermark};
@@ -24,6 +25,7 @@ impl Planner<'_> {
         former
             .lineage()
             .check_renames(former.mappings(), &mappings)?;
+        self.check_omissions(&mappings)?;
         // End the histories of the changed mappings with an open gap, because one may continue.
         for (table, former_mapping) in former.mappings().iter() {
             if mappings.get(table) != Some(former_mapping) {
@@ -31,9 +33,8 @@ impl Planner<'_> {
             }
         }
         *self.mapper.mappings_mut() = mappings;
-        self.start_lineage(version)?;
 
-        for source in self.selected_tables(version)? {
+        for source in self.facts.source_tables(version)? {
             let name = &source.name;
             let is_unchanged = self.mapper.mappings().get(name) == former.mappings().get(name);
             if is_unchanged || failed_mappings.contains_key(name) {
@@ -56,11 +57,50 @@ impl Planner<'_> {
                     to: mapping.target.as_deref().unwrap_or(name).into(),
                 });
             }
-            // Record the table's present columns, as those that the new mapping is for.
-            self.mapper.trust(&source);
+            // The new mapping is written for this very table, so that need not be held back.
+            self.mapper.edit_lineage(|lineage| lineage.trust(&source));
         }
         self.mapper.forget_unmapped_lost_tables(former);
+        self.update_lineage(version)?;
         self.follow_mapper(former, failed_mappings)
+    }
+
+    /// Admits what the patterns name (see `Lineage::admit`), and loads it.
+    pub(crate) fn admit(
+        mut self,
+        patterns: &[String],
+        failed_mappings: &FailedMappings,
+    ) -> Result<Plan<'static>> {
+        let before = self.before;
+        let tables = self.facts.source_tables(before.version)?;
+        self.mapper
+            .edit_lineage(|lineage| lineage.admit(patterns, &tables));
+        self.update_lineage(before.version)?;
+        self.follow_mapper(&before.mapper, failed_mappings)
+    }
+
+    /// Fails if `given` mappings, in place of the present ones, would reveal or lose values without
+    /// saying so.
+    pub(crate) fn check_omissions(&self, given: &Mappings) -> Result<()> {
+        let mapper = &self.before.mapper;
+        if given == mapper.mappings() {
+            return Ok(());
+        }
+        let has_snapshots = self.facts.target().capabilities().ends_in_parquet;
+        let change = MappingChange {
+            lineage: mapper.lineage(),
+            former: mapper.mappings(),
+            given,
+            newest: &self.facts.newest_tables()?,
+        };
+        for table in self.selected_tables(self.before.version)? {
+            change.check_revealed(&table)?;
+            change.check_history(&table, |history| self.facts.columns(history))?;
+            if has_snapshots && self.before.name_of(&table.name).is_some() {
+                change.check_snapshots(&table)?;
+            }
+        }
+        Ok(())
     }
 
     /// Loads the tables that are missing, or that `former` has mapped in another way than the
@@ -100,7 +140,6 @@ impl Planner<'_> {
 
         // Drop all tables before creating any, because tables may swap names.
         for (source, ..) in &to_load {
-            self.mapper.accept(source);
             self.drop_mirror_of(&source.name);
         }
         // Mapped tables come first, because their names are fixed. The others take what is left.
@@ -133,10 +172,14 @@ impl Planner<'_> {
     /// Returns the reason why a source table must be loaded, or `None` if it stays as it is.
     fn reason_to_load(&self, source: &Name, former: &Mapper) -> Option<ReloadReason> {
         let has_same_mapping = self.mapper.mappings().get(source) == former.mappings().get(source);
-        // A table's withheld columns return when the mirror loses its last mapping.
+        // An admission changes the columns, but not the user's mapping.
         let has_same_columns =
             self.mapper.applied_mapping(source) == former.applied_mapping(source);
-        if !has_same_mapping || !has_same_columns || self.mapper.lineage().is_suspect(source) {
+        let held_back = self
+            .mapper
+            .lineage()
+            .held_back(self.mapper.mappings(), source);
+        if !has_same_mapping || !has_same_columns || held_back.is_some() {
             Some(ReloadReason::MappingChange)
         } else if self.mapper.is_stopped(source) {
             Some(ReloadReason::Restart)

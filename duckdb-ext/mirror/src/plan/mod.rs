@@ -6,6 +6,7 @@
 //!   batch      commits of the source
 //!     schema     their schema changes, for which `alter` finds the statements
 //!   mappings   other mappings, or another selection of tables
+//!     omissions  the changes of a mapping that must say what they reveal or lose
 //!   load       a new mirror, a resync, or tables to repair
 //! ```
 //!
@@ -20,6 +21,7 @@ mod facts;
 mod histories;
 mod load;
 mod mappings;
+mod omissions;
 mod planner;
 pub(crate) mod recovery;
 mod schema;
@@ -33,6 +35,7 @@ pub(crate) use batch::{ChangedRows, ChangedTable};
 pub(crate) use facts::Facts;
 pub(crate) use histories::needs_own_batch;
 pub(crate) use load::{Jump, OnFailedMapping};
+pub(crate) use omissions::MappingChange;
 pub(crate) use planner::{Planner, renames};
 pub(crate) use steps::{
     HistoryEnd, HistoryWrite, Obstacle, Plan, SchemaStep, TablePlan, TableWrite, ViewStep,

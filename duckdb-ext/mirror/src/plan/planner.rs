@@ -96,29 +96,27 @@ impl<'a> Planner<'a> {
         Ok(self.mapper.select(&self.options.selection, tables))
     }
 
-    /// Starts or clears the lineage, if the mirror has got its first mapping or lost its last one.
-    pub(super) fn start_lineage(&mut self, at: Version) -> Result<()> {
-        self.mapper.start_lineage(|mapper| {
-            let tables = self.facts.source_tables(at)?;
-            Ok(mapper.select(&self.options.selection, tables))
-        })
+    /// Applies the present mappings and options to the lineage, at the version that it has.
+    pub(super) fn update_lineage(&mut self, at: Version) -> Result<()> {
+        let rules = self.options.admission_rules();
+        self.mapper
+            .update_lineage(rules, at, || self.facts.source_tables(at))
     }
 
     /// Returns the mirror table for a source table, without reserving its name, or `None` if it has
-    /// no mapping. Fails with `HeldBack` if the table, mapped or not, might reveal a column that a
-    /// mapping conceals. Columns that were widened in `former` stay widened.
+    /// no mapping. Fails with `HeldBack` if the lineage holds the table back. Columns that were
+    /// widened in `former` stay widened.
     pub(super) fn map(
         &self,
         source: &SourceTable,
         former: Option<&MirrorTable>,
     ) -> Result<Option<MirrorTable>> {
-        let lineage = self.mapper.lineage();
-        let mappings = self.mapper.mappings();
-        let mapped = match lineage.mapping_for(mappings, source) {
+        let mapped = match self.mapper.applied_mapping(&source.name) {
             Some(mapping) => Some(self.facts.bind(&mapping, source, former)?),
             None => None,
         };
-        match lineage.leak(mappings, source) {
+        let lineage = self.mapper.lineage();
+        match lineage.held_back(self.mapper.mappings(), &source.name) {
             Some(reason) => Err(Error::HeldBack {
                 table: source.name.to_string(),
                 reason,

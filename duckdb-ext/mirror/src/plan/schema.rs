@@ -14,7 +14,7 @@ use std::sync::Arc;
 use maniac_base::Version;
 use maniac_model::error::Result;
 use maniac_model::reload::ReloadReason;
-use maniac_model::schema::{MirrorTable, Step, keep_widened};
+use maniac_model::schema::{MirrorTable, NextSchema, Step, keep_widened};
 use maniac_model::source::{Commit, SourceTable, TableChange};
 use maniac_model::sql::Name;
 
@@ -49,9 +49,12 @@ impl Planner<'_> {
         if all_changes.is_empty() {
             return Ok(());
         }
-        let mut changes = self.selected_changes(all_changes, previous)?;
+        let proved = self.proved_renames(all_changes, previous, commit.version)?;
+        let mut successors = self.follow_lineage(commit, &proved, previous)?;
+        let mut changes = self.selected_changes(all_changes);
         self.end_evolutions_of_renamed(&changes);
-        let successors = self.move_mappings(&changes, previous, commit.version)?;
+        successors.splice(..0, successors_in(&self.selected_changes(&proved)));
+        successors.splice(..0, successors_in(&changes));
         // Keeping the former tables makes the next change copy them all, so only a rename does it.
         let has_renames = successors.iter().any(|(old, new)| !old.is_spelled(new));
         let tables_before_renames = has_renames.then(|| self.tables.clone());
@@ -85,46 +88,44 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Treats a table whose new name is outside the selection as dropped.
-    fn selected_changes(
-        &mut self,
-        changes: &[TableChange],
-        previous: Version,
-    ) -> Result<Vec<TableChange>> {
+    /// Treats a table as dropped if the mirror does not take it under its new name.
+    pub(super) fn selected_changes(&self, changes: &[TableChange]) -> Vec<TableChange> {
         let selection = &self.options.selection;
-        if !selection.exclude.is_empty() {
-            let earlier = self.facts.source_tables(previous)?;
-            self.mapper.follow_exclusions(selection, &earlier, changes);
-        }
         let mut selected = changes.to_vec();
         for change in &mut selected {
             change
                 .after
                 .take_if(|table| !self.mapper.lineage().selects(selection, table));
         }
-        Ok(selected)
+        selected
     }
 
-    /// Moves mappings to the tables that succeed theirs between the versions `from` and `at`.
-    fn move_mappings(
+    /// Takes the lineage and the mappings through a commit that follows the version `previous`.
+    /// `proved` are the renames that the commit does not show as such.
+    fn follow_lineage(
         &mut self,
-        changes: &[TableChange],
-        from: Version,
-        at: Version,
+        commit: &Commit,
+        proved: &[TableChange],
+        previous: Version,
     ) -> Result<Successors> {
-        let proved = self.proved_renames(changes, from, at)?;
-        let mut successors = successors_in(changes);
-        successors.extend(successors_in(&proved));
-        if !self.mapper.mappings().is_empty() {
-            self.start_lineage(self.before.version)?;
-            successors.extend(self.mapper.move_mappings(changes, &proved, from));
+        let rules = self.options.admission_rules();
+        if !self.mapper.keeps_lineage(rules.selection) {
+            return Ok(Vec::new());
         }
-        Ok(successors)
+        self.mapper
+            .start_lineage(rules.selection, || self.facts.source_tables(previous))?;
+        let changes = commit.schema.as_deref().unwrap_or_default();
+        let next = NextSchema {
+            tables: &self.facts.source_tables(commit.version)?,
+            renames: &[changes, proved].concat(),
+            commit: Some(commit),
+        };
+        Ok(self.mapper.follow(rules, next, previous))
     }
 
     /// Returns the renames that `changes` show as a dropped and a created table, as a merge does,
     /// or a commit that stands for several.
-    pub(super) fn proved_renames(
+    fn proved_renames(
         &self,
         changes: &[TableChange],
         from: Version,
@@ -165,8 +166,8 @@ impl Planner<'_> {
                 .mapper
                 .stop(&mut self.tables, version, [before, name], reason),
             None if self.mapper.mappings().get(name).is_some() => self.stop(name, reason),
-            // A new table that might reveal a concealed column does not inherit the rows of an
-            // earlier table with the same name.
+            // A new table that is held back does not inherit the rows of an earlier table with the
+            // same name.
             None => self.mapper.set_stopped(name, None, reason),
         }
         true
@@ -235,8 +236,6 @@ impl Planner<'_> {
                 .as_ref()
                 .map(|former| alter::with_new_source_names(former, source));
             let mapped = self.map(source, renamed.as_ref())?;
-            // Record the new columns in the lineage, now that they are known to reveal nothing.
-            self.mapper.accept(source);
             redefinitions.push(Redefinition {
                 source,
                 mapped,

@@ -1,6 +1,6 @@
 //! Builds a planner's inputs from short texts, and describes its plans, without DuckDB.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use maniac_base::Version;
 use maniac_model::config::{Attachment, mappings_from_text};
@@ -40,6 +40,7 @@ pub(super) fn table(text: &str) -> SourceTable {
         key: vec![0],
         key_is_rowid: flags != "!",
         is_virtual: false,
+        schema_rowid: 0,
     }
 }
 
@@ -118,6 +119,8 @@ pub(super) fn mapping_of_t(options: &str) -> Mappings {
 pub(super) struct GivenFacts {
     pub target: Target,
     pub sources: Vec<SourceTable>,
+    /// The tables after each commit of the batch that is being planned.
+    pub later_sources: BTreeMap<Version, Vec<SourceTable>>,
     /// The tables of the target, with their columns.
     pub existing: Vec<SourceTable>,
     pub can_alter: bool,
@@ -128,7 +131,11 @@ pub(super) struct GivenFacts {
 }
 
 impl Facts for GivenFacts {
-    fn source_tables(&self, _: Version) -> Result<Vec<SourceTable>> {
+    fn source_tables(&self, at: Version) -> Result<Vec<SourceTable>> {
+        Ok(self.later_sources.get(&at).unwrap_or(&self.sources).clone())
+    }
+
+    fn newest_tables(&self) -> Result<Vec<SourceTable>> {
         Ok(self.sources.clone())
     }
 
@@ -244,6 +251,7 @@ impl TestMirror {
                 target: Target::for_reading("db", "shop", "duckdb"),
                 existing: [sources.clone(), vec![table("h(id, a, n, old)")]].concat(),
                 sources,
+                later_sources: BTreeMap::new(),
                 can_alter: true,
                 has_rejects: false,
                 is_intact: true,
@@ -270,9 +278,24 @@ impl TestMirror {
         for error in std::mem::take(&mut self.errors) {
             recovery.decide(&error, false, Default::default);
         }
+        let mut sources = self.facts.sources.clone();
+        for commit in &commits {
+            let changes = commit.schema.as_deref().unwrap_or_default();
+            let is_changed = |name: &Name| {
+                changes
+                    .iter()
+                    .any(|change| change.before.as_ref() == Some(name))
+            };
+            sources.retain(|table| !is_changed(&table.name));
+            sources.extend(changes.iter().filter_map(|change| change.after.clone()));
+            (self.facts.later_sources).insert(commit.version, sources.clone());
+        }
+
         let plan = self
             .planner()
             .batch(&commits, changed_tables(&commits), &recovery);
+        self.facts.later_sources.clear();
+        self.facts.sources = sources;
         self.adopt(plan)
     }
 

@@ -163,7 +163,7 @@ fn a_mapped_table_follows_its_output_columns() {
     let rows = [
         ("columns = ['n']", "t > t(id, a, n INTEGER, c)", ""),
         ("columns = ['n']", "t > t(id, n INTEGER, c=?)", ""),
-        ("exclude_columns = ['a']", "t > t(id, a, n INTEGER, c)", "add t.c"),
+        ("exclude_columns = ['a']", "t > t(id, a, n INTEGER, c)", ""),
         ("rename = { a = 'z' }", "t > t(id, a, n INTEGER, c)", "add t.c"),
         ("", "t > t(id, A, n INTEGER)", ""),
         ("sort_by = ['n']", "t > t(id, A, n INTEGER)", "rename t.a to A"),

@@ -26,6 +26,10 @@ impl Facts for MirrorFacts<'_> {
         self.source.tables(at)
     }
 
+    fn newest_tables(&self) -> Result<Vec<SourceTable>> {
+        self.source.tables(self.source.head()?)
+    }
+
     fn source_renames(&self, from: Version, to: Version) -> Result<Vec<TableChange>> {
         let branch = &self.sink.connection().branch;
         self.source.renamed((branch, from), to)

@@ -8,8 +8,10 @@ use maniac_base::Version;
 use maniac_duckdb_host::Session;
 use maniac_model::config::{mappings_from_text, mappings_to_text};
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::{Lineage, Mapping, Mappings, Selection, Tables};
-use maniac_model::source::{SourceTable, TableChange};
+use maniac_model::schema::{
+    AdmissionRules, Lineage, Mapping, Mappings, NextSchema, Selection, Tables,
+};
+use maniac_model::source::SourceTable;
 use maniac_model::sql::Name;
 use maniac_sink::{Connection, Sink, Target, state};
 use maniac_views::{OLD, SHADOW};
@@ -57,7 +59,7 @@ pub(crate) struct HistoryGap {
 }
 
 /// A table that keeps its rows but receives no changes, because its mapping fails or because it
-/// might reveal a column that a mapping conceals.
+/// is held back.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StoppedTable {
     /// The name in the mirror, if the table exists there.
@@ -185,31 +187,12 @@ impl Mapper {
         self.edit().lineage = lineage;
     }
 
-    /// Records a table's definition in the lineage, which tracks how tables were renamed and
-    /// altered. A mirror without mappings keeps no lineage.
-    pub(crate) fn accept(&mut self, table: &SourceTable) {
-        if self.mappings().is_empty() {
-            return;
-        }
-        let stored = self.edit();
-        let withheld_before = stored.lineage.withheld(&table.name).to_vec();
-        stored.lineage.accept(&stored.mappings, table);
-        for column in stored.lineage.withheld(&table.name) {
-            if !withheld_before.contains(column) {
-                tracing::error!(
-                    table = table.name.as_str(),
-                    column,
-                    "withholding a column; maniac_status has the reason"
-                );
-            }
-        }
-    }
-
-    /// Like [`Mapper::accept`], for a table whose present columns the user has seen.
-    pub(crate) fn trust(&mut self, table: &SourceTable) {
-        if !self.mappings().is_empty() {
-            let stored = self.edit();
-            stored.lineage.trust(&stored.mappings, table);
+    /// Changes the lineage. The mapper counts as changed only if the lineage then differs.
+    pub(crate) fn edit_lineage(&mut self, edit: impl FnOnce(&mut Lineage)) {
+        let mut lineage = self.lineage().clone();
+        edit(&mut lineage);
+        if lineage != *self.lineage() {
+            self.set_lineage(lineage);
         }
     }
 
@@ -222,26 +205,37 @@ impl Mapper {
         }
     }
 
-    /// Starts the lineage when a mirror gets its first mapping, and clears it after the last one.
-    /// `selected_tables` is called only in the first case.
+    /// Returns false for a mirror that shows its tables as they are, and has no lineage to end.
+    pub(crate) fn keeps_lineage(&self, selection: &Selection) -> bool {
+        self.lineage().is_started() || self.lineage().is_needed(self.mappings(), selection)
+    }
+
+    /// Starts the lineage, if the mirror needs one and has none. Only then does it call
+    /// `seen_tables`, which returns the source's tables as the user has seen them.
     pub(crate) fn start_lineage(
         &mut self,
-        selected_tables: impl FnOnce(&Mapper) -> Result<Vec<SourceTable>>,
+        selection: &Selection,
+        seen_tables: impl FnOnce() -> Result<Vec<SourceTable>>,
     ) -> Result<()> {
-        let has_mappings = !self.mappings().is_empty();
-        let has_lineage = !self.lineage().is_empty();
-        if has_mappings && !has_lineage {
-            for table in selected_tables(self)? {
-                self.trust(&table);
-            }
-        } else if has_lineage && !has_mappings {
-            self.clear_lineage();
+        if !self.lineage().is_started() && self.keeps_lineage(selection) {
+            self.set_lineage(Lineage::start(selection, &seen_tables()?, self.lineage()));
         }
         Ok(())
     }
 
-    pub(crate) fn clear_lineage(&mut self) {
-        self.edit().lineage.clear_tables();
+    /// Applies the present mappings and options to the lineage, which it starts or ends if
+    /// necessary. `tables` returns those of the source at the mirror's `version`.
+    pub(crate) fn update_lineage(
+        &mut self,
+        rules: AdmissionRules<'_>,
+        version: Version,
+        tables: impl Fn() -> Result<Vec<SourceTable>>,
+    ) -> Result<()> {
+        if self.keeps_lineage(rules.selection) {
+            self.start_lineage(rules.selection, &tables)?;
+            self.follow(rules, NextSchema::of(&tables()?), version);
+        }
+        Ok(())
     }
 
     /// Returns those of the source's tables that the mirror includes.
@@ -254,47 +248,43 @@ impl Mapper {
         tables
     }
 
-    /// Returns the mapping of a mirrored table, which also excludes its withheld columns.
+    /// Returns the mapping of a mirrored table, which also excludes its waiting columns.
     pub(crate) fn applied_mapping(&self, table: &str) -> Option<Mapping> {
         self.0.lineage.recorded_mapping(self.mappings(), table)
     }
 
-    /// Keeps the tables excluded that a schema change renames. `earlier` are those before it.
-    pub(crate) fn follow_exclusions(
+    /// Takes a started lineage and the mappings through a schema change after the version `after`.
+    /// See [`Lineage::follow`].
+    pub(crate) fn follow(
         &mut self,
-        selection: &Selection,
-        earlier: &[SourceTable],
-        changes: &[TableChange],
-    ) {
-        if let Some(lineage) = self
-            .0
-            .lineage
-            .with_followed_exclusions(selection, earlier, changes)
-        {
-            self.set_lineage(lineage);
-        }
-    }
-
-    /// Moves mappings to the tables that succeed theirs in a schema change after the version
-    /// `after`. See [`Lineage::follow`].
-    pub(crate) fn move_mappings(
-        &mut self,
-        changes: &[TableChange],
-        proved: &[TableChange],
+        rules: AdmissionRules<'_>,
+        next: NextSchema<'_>,
         after: Version,
     ) -> Successors {
-        if self.mappings().is_empty() {
+        if !self.lineage().is_started() {
             return Vec::new();
         }
-        let stored = self.edit();
-        let moves = stored.lineage.follow(&mut stored.mappings, changes, proved);
+        let mut lineage = self.lineage().clone();
+        let mut mappings = self.mappings().clone();
+        let moves = lineage.follow(&mut mappings, rules, next);
+        if !lineage.is_needed(&mappings, rules.selection) {
+            lineage = Lineage::default();
+        }
+        if lineage == *self.lineage() && mappings == *self.mappings() {
+            return moves;
+        }
 
+        let was_lost = |table: &str| self.lineage().lost(&mappings).any(|lost| lost == table);
+        let interrupted: Vec<String> = (lineage.lost(&mappings))
+            .filter(|table| !was_lost(table) && lineage.may_have_successor(table))
+            .map(String::from)
+            .collect();
+        let stored = self.edit();
+        stored.lineage = lineage;
+        stored.mappings = mappings;
         // Until the user names a lost table's successor, its history is interrupted.
-        let dropped = changes.iter().filter_map(|change| change.before.as_ref());
-        for table in dropped {
-            if self.lineage().may_have_successor(table) {
-                self.open_gap(table, after);
-            }
+        for table in interrupted {
+            self.open_gap(&table, after);
         }
         moves
     }

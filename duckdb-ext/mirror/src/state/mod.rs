@@ -2,6 +2,7 @@
 
 pub(crate) mod evolution;
 pub(crate) mod mapper;
+pub(crate) mod record_file;
 pub(crate) mod reloads;
 
 use maniac_base::Version;
@@ -155,6 +156,7 @@ mod tests {
             key: Vec::new(),
             key_is_rowid: true,
             is_virtual: false,
+            schema_rowid: 0,
         };
         let table = MirrorTable::of_source(&source, &mut Names::default(), &Names::default());
         let committed = MirrorState {

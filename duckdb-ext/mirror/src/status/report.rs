@@ -129,7 +129,7 @@ pub struct Report {
     pub stopped: BTreeMap<Name, StoppedTable>,
     /// The mappings by the names of their source tables.
     pub mappings: Mappings,
-    /// The record of how mapped tables were renamed and altered.
+    /// The record of the tables and columns that the user has seen.
     pub lineage: Arc<Lineage>,
     /// Tables and views rebuilt after drift or an error.
     pub repaired: u64,

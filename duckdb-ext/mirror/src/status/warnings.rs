@@ -1,7 +1,7 @@
 //! Describes where a mirror's values mean something other than their declarations suggest.
 
 use maniac_model::schema::{ColumnType, MirrorColumn, MirrorTable, REJECTS_TABLE};
-use maniac_model::sql::Name;
+use maniac_model::sql::{Name, literal};
 
 use crate::applier::Applier;
 use crate::state::mapper::HistoryGap;
@@ -25,9 +25,26 @@ pub(crate) fn collect(applier: &Applier) -> Vec<Warning> {
         warnings.push(Warning {
             table: name.into(), subject: name.into(),
             message: format!(
-                "{name} is not mirrored, because it is {former} under a new name or has its columns, and \
+                "{name} is not mirrored, because it is or may be {former} under a new name, and \
                  exclude_tables has {former}. To mirror it, add '{name}' to tables (after '*' for all)"
             ),
+        });
+    }
+    let mirror = &applier.sink().target().schema;
+    for name in lineage.waiting_tables() {
+        warnings.push(Warning {
+            table: name.into(),
+            subject: name.into(),
+            message: waits(mirror, "table", name),
+        });
+    }
+    for (source, column) in lineage.waiting_columns() {
+        let table = applier.state().name_of(&source.into());
+        let table = table.unwrap_or_else(|| source.into());
+        warnings.push(Warning {
+            subject: table.clone(),
+            table,
+            message: waits(mirror, "column", &format!("{source}.{column}")),
         });
     }
     for name in lineage.lost(applier.mappings()) {
@@ -53,16 +70,6 @@ pub(crate) fn collect(applier: &Applier) -> Vec<Warning> {
                 let message = format!("{}.{} {fact}", table.name, column.name);
                 warnings.push(warning(&table.name, message));
             }
-        }
-
-        for column in lineage.withheld(&table.source) {
-            let message = format!(
-                "{}.{column} is withheld, because it may hold the values of an excluded column. To show it, \
-                 repeat the table's mapping with '{column}' in columns (after '*' for all), or else add it to \
-                 exclude_columns",
-                table.name
-            );
-            warnings.push(warning(&table.name, message));
         }
 
         let Some(name) = table.history().map(|history| &history.name) else {
@@ -94,6 +101,16 @@ pub(crate) fn collect(applier: &Applier) -> Vec<Warning> {
     }
     warnings.sort_by(|one, other| one.table.as_str().cmp(&other.table));
     warnings
+}
+
+/// Returns the warning about a table or a column that waits to be admitted.
+fn waits(mirror: &str, kind: &str, name: &str) -> String {
+    format!(
+        "the new {kind} {name} waits, because it may hold what the mirror conceals. To show it, CALL \
+         maniac_admit({}, [{}]), or add it to the option admit",
+        literal(mirror),
+        literal(name)
+    )
 }
 
 /// Returns the first output column that holds timestamps without a zone, as `table.column`.

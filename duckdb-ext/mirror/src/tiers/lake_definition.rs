@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use maniac_base::Version;
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::BACKUP_TABLE;
+use maniac_model::schema::{BACKUP_TABLE, Lineage};
 use maniac_model::sql::Name;
 use maniac_sink::{Connection, Target, state};
 use maniac_views::Functions;
@@ -83,30 +83,37 @@ fn is_for_same_schema(cx: &Context, definition: &Definition) -> bool {
 }
 
 /// Returns true if the lake's tables are mapped as the definition says. Only the hot tier records
-/// histories, and a mirror without mappings needs no lineage.
+/// histories, so the lake may need no lineage.
 fn is_followed_by_tables(cx: &Context, definition: &Definition) -> bool {
     let mappings = definition.mappings.without_histories();
     *cx.state.mapper.mappings() == mappings
-        && (mappings.is_empty() || *cx.state.mapper.lineage() == definition.lineage)
+        && *cx.state.mapper.lineage() == lineage_of_tables(cx, definition)
+}
+
+/// Returns the lineage that the lake's tables have under a definition.
+fn lineage_of_tables(cx: &Context, definition: &Definition) -> Lineage {
+    let mappings = definition.mappings.without_histories();
+    if definition
+        .lineage
+        .is_needed(&mappings, &cx.options.selection)
+    {
+        definition.lineage.clone()
+    } else {
+        Lineage::default()
+    }
 }
 
 /// Applies the hot tier's mappings to the lake's tables. The lineage comes with them, so that both
-/// tiers withhold the same columns and hold back the same tables.
+/// tiers have the same tables and columns.
 fn adopt_mappings(applier: &mut Applier, definition: &Definition) -> Result<()> {
     // The hot tier has validated the mappings, so one that fails here only stops its table.
     applier.reconfigure(&|_, _| false, |cx, failed_mappings| {
         let former_mapper = cx.state.mapper.clone();
-        let mappings = definition.mappings.without_histories();
-        let mut lineage = definition.lineage.clone();
-        if mappings.is_empty() {
-            lineage.clear_tables();
-        }
-        *cx.state.mapper.mappings_mut() = mappings;
-        cx.state.mapper.set_lineage(lineage.clone());
+        *cx.state.mapper.mappings_mut() = definition.mappings.without_histories();
+        let lineage = lineage_of_tables(cx, definition);
+        cx.state.mapper.set_lineage(lineage);
         let plan = cx.plan(|planner| planner.follow_mapper(&former_mapper, failed_mappings))?;
         execute::run(cx, plan, &|_, _| ())?;
-        // The loads have recorded their tables, which must not make the two lineages differ.
-        cx.state.mapper.set_lineage(lineage);
         Ok(())
     })
 }

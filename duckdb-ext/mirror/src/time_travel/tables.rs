@@ -82,58 +82,29 @@ impl PastTables {
             )
         });
 
-        // A table that was renamed since has the mapping, and the name, that it has now.
-        let mut mappings = report.mappings.clone();
-        for table in chosen
-            .iter()
-            .filter(|table| report.mappings.get(&table.name).is_none())
-        {
-            let Some(name) = report.lineage.current_name(&table.name) else {
+        for table in &chosen {
+            // If both names existed then, they were two tables.
+            let current_name = (report.lineage.current_name(&table.name))
+                .filter(|_| report.mappings.get(&table.name).is_none())
+                .filter(|name| chosen.iter().all(|other| other.name != *name))
+                .unwrap_or(&table.name);
+            let names = (table, current_name);
+            let Some(mut mapping) =
+                (report.lineage).past_mapping(&report.mappings, &state.selection, names)
+            else {
                 continue;
             };
-            // If both names existed then, they were two tables, and the mapping belongs to the
-            // other one.
-            if chosen.iter().any(|other| other.name == name) {
-                continue;
+            // A table that was renamed since has the mapping, and then the name, that it has now.
+            if report.mappings.get(current_name).is_some() {
+                mapping.target.get_or_insert(current_name.into());
             }
-            if let Some(mapping) = report.mappings.get(name).cloned() {
-                mappings.set(
-                    &table.name,
-                    Mapping {
-                        target: mapping.target.clone().or(Some(name.into())),
-                        ..mapping
-                    },
-                );
-            }
-        }
+            // An indexed column need not have existed then.
+            mapping.indexes.clear();
+            let mapping = Some(mapping).filter(|mapping| *mapping != Mapping::default());
 
-        // An indexed column need not have existed then, so remove the indexes from the mappings.
-        for (table, mapping) in mappings
-            .clone()
-            .iter()
-            .filter(|(_, mapping)| !mapping.indexes.is_empty())
-        {
-            // An empty mapping would be removed, so set the target to keep the table mapped.
-            let target = mapping.target.clone().or(Some(table.into()));
-            mappings.set(
-                table,
-                Mapping {
-                    target,
-                    indexes: Vec::new(),
-                    ..mapping.clone()
-                },
-            );
-        }
-
-        // Map the tables, except those that might reveal a concealed column.
-        for table in chosen
-            .iter()
-            .filter(|table| report.lineage.leak(&mappings, table).is_none())
-        {
             let former = current_tables
                 .position(&table.name)
                 .map(|index| &*current_tables[index]);
-            let mapping = report.lineage.mapping_for(&mappings, table);
             let past = match form(session, target, mapping, table, former) {
                 Ok(Some(mapped)) => mapped,
                 // The table has no mapping.

@@ -76,6 +76,12 @@ pub struct MirrorSection {
     /// The tables and views to leave out, in the same form as `tables`. A table that is no longer
     /// chosen is dropped from the mirror.
     pub exclude_tables: Option<Vec<String>>,
+    /// The new tables and columns that a mirror which conceals something takes without waiting, as
+    /// `table` and `table.column`, or as patterns. With `['*']`, only names decide what is excluded.
+    pub admit: Option<Vec<String>>,
+    /// Whether a new mirror of an encrypted store may write to a database file or a lake that is not
+    /// encrypted. The default is `false`.
+    pub allow_plaintext: Option<bool>,
     /// What becomes of a value that does not fit its column's type. The default is `widen`.
     pub on_mismatch: Option<OnMismatch>,
     /// Whether the mirror answers the queries that SQLite connections route to it. The default is

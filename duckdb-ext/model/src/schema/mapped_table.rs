@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use maniac_changeset::ROWID_COLUMN;
 
+use super::conversion::is_conversion;
 use super::layout::Layout;
 use super::mapping::{Mapping, MappingError};
 use super::names::Names;
@@ -87,6 +88,16 @@ pub fn map_table(
 }
 
 impl MirrorTable {
+    /// Returns true if the table's mapping keeps the values of a source column from the mirror.
+    pub fn conceals(&self, column: usize) -> bool {
+        let Some(projection) = &self.projection else {
+            return false;
+        };
+        let input = &projection.inputs[column];
+        let mut outputs = projection.outputs.iter();
+        !outputs.any(|output| is_conversion(output.expression.as_str(), input))
+    }
+
     /// Returns true if both definitions of a mapped table produce the same rows.
     pub fn has_same_output(&self, other: &MirrorTable) -> bool {
         let (Some(one), Some(two)) = (&self.projection, &other.projection) else {

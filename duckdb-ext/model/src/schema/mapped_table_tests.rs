@@ -21,6 +21,7 @@ fn orders() -> MirrorTable {
         key: vec![0],
         key_is_rowid: true,
         is_virtual: false,
+        schema_rowid: 0,
     };
     MirrorTable::of_source(&table, &mut Names::default(), &Names::default())
 }

@@ -9,6 +9,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::conversion::is_conversion;
 use super::selection::Selection;
 use crate::source::TableChange;
 use crate::sql::Name;
@@ -57,6 +58,14 @@ pub struct Mapping {
     /// a primary key, and cannot be combined with `history_table`.
     #[serde(rename = "soft_delete_table", skip_serializing_if = "Option::is_none")]
     pub soft_deletes: Option<String>,
+    /// What becomes of the old values that the history has of a column which this mapping leaves out
+    /// or masks. Without this option, a mapping that begins to do so is refused.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub history_values: Option<HistoryValues>,
+    /// Whether the mapping may conceal a column that earlier snapshots of the mirror's lake have.
+    /// They keep its values until they expire, or until `maniac_erase`. The default is `false`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keep_snapshots: bool,
     /// The new names of columns, by their names in the source, as in `{id: 'order_id'}`.
     #[serde(skip_serializing_if = "Pairs::is_empty")]
     pub rename: Pairs,
@@ -66,12 +75,47 @@ pub struct Mapping {
     #[serde(skip_serializing_if = "Pairs::is_empty")]
     pub computed: Pairs,
     /// The number of the source's last columns that follow the computed ones. This is not an
-    /// option: [`Lineage::mapping_for`](super::Lineage::mapping_for) sets it.
+    /// option: the [`Lineage`](super::Lineage) sets it.
     #[serde(skip)]
     pub appended_columns: usize,
 }
 
+/// What becomes of a history's old values of a column that its mapping no longer shows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum HistoryValues {
+    /// The history keeps them.
+    Keep,
+    /// The history loses them for good.
+    Erase,
+}
+
 impl Mapping {
+    /// Returns true unless the mapping conceals a source column, by leaving it out or masking it.
+    pub fn shows(&self, column: &str) -> bool {
+        self.chosen().has(column) && !self.masks(column)
+    }
+
+    /// Returns true if the mapping shows a column without listing, renaming or converting it by its
+    /// exact name.
+    pub fn shows_unnamed(&self, column: &str) -> bool {
+        let is_named = self.chosen().includes_by_name(column)
+            || self.rename.get(column).is_some()
+            || self.computed.get(column).is_some();
+        self.shows(column) && !is_named
+    }
+
+    /// Returns true if the mapping replaces a source column by more than a conversion.
+    pub fn masks(&self, column: &str) -> bool {
+        let expression = self.computed.get(column);
+        expression.is_some_and(|expression| !is_conversion(expression, column))
+    }
+
+    /// Returns true if `columns` or `exclude_columns` leaves some name out.
+    pub(super) fn restricts_columns(&self) -> bool {
+        self.chosen().restricts()
+    }
+
     /// Returns the selection of source columns. Key columns are included regardless.
     pub fn chosen(&self) -> Selection {
         // `Selection` matches any names against patterns, so its `tables` are columns here.
@@ -205,6 +249,11 @@ impl Mappings {
             .map(|(_, mapping)| mapping)
     }
 
+    /// Returns true if a table's mapping shows a column, or if the table has no mapping.
+    pub fn shows(&self, table: &str, column: &str) -> bool {
+        self.get(table).is_none_or(|mapping| mapping.shows(column))
+    }
+
     /// Returns the history table or soft-delete table of a table's mapping.
     pub fn history_of(&self, table: &str) -> Option<History> {
         self.get(table)?.history().ok()?
@@ -242,6 +291,7 @@ impl Mappings {
                 Mapping {
                     history: None,
                     soft_deletes: None,
+                    history_values: None,
                     ..mapping.clone()
                 },
             );
@@ -377,6 +427,7 @@ mod tests {
             key: Vec::new(),
             key_is_rowid: true,
             is_virtual: false,
+            schema_rowid: 0,
         };
         let change = |before: &str, after: &str| TableChange {
             before: Some(before.into()),

@@ -374,6 +374,7 @@ mod tests {
             key: vec![0],
             key_is_rowid: true,
             is_virtual: false,
+            schema_rowid: 0,
         }
     }
 

@@ -33,12 +33,12 @@ pub use convert::{
     Cell, Fitted, Store, cast_text, fit, fit_into, is_exact, is_plain, is_utf8, show,
 };
 pub use layout::partition_keys;
-pub use lineage::{Lineage, masks};
+pub use lineage::{AdmissionRules, Lineage, NextSchema};
 pub use literal::typed_literal;
 pub use maniac_types::{ColumnType, Element, time};
 use maniac_types::{convert, decimal};
 pub use mapped_table::map_table;
-pub use mapping::{History, HistoryKind, Mapping, MappingError, Mappings, Pairs};
+pub use mapping::{History, HistoryKind, HistoryValues, Mapping, MappingError, Mappings, Pairs};
 pub use mirror_table::{
     BACKUP_TABLE, COLUMNS_TABLE, COMPARISONS_TABLE, CONFIG_TABLE, EVOLUTIONS_TABLE, FORKS_TABLE,
     MirrorColumn, MirrorTable, OVERLAYS_TABLE, REJECTS_TABLE, RENAMES_TABLE, STATE_TABLE,

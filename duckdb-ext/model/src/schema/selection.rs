@@ -15,8 +15,8 @@ pub struct Selection {
 impl Selection {
     /// Returns true if the name is selected.
     pub fn has(&self, table: &str) -> bool {
-        let any = |patterns: &[String]| patterns.iter().any(|pattern| matches(pattern, table));
-        (self.tables.is_empty() || any(&self.tables)) && !any(&self.exclude)
+        let is_included = self.tables.is_empty() || matches_any(&self.tables, table);
+        is_included && !matches_any(&self.exclude, table)
     }
 
     /// Returns true if a table is selected. No pattern selects a virtual table, because a search
@@ -33,6 +33,17 @@ impl Selection {
     /// Returns true if `exclude` has this very name, and not only a pattern that matches it.
     pub fn excludes_by_name(&self, table: &str) -> bool {
         lists(&self.exclude, table)
+    }
+
+    /// Returns true if some name is not selected.
+    pub(super) fn restricts(&self) -> bool {
+        !self.exclude.is_empty() || !(self.tables.is_empty() || lists(&self.tables, "*"))
+    }
+
+    /// Returns true if the selection leaves some tables out, and takes others without naming them.
+    pub(super) fn conceals_beside_patterns(&self) -> bool {
+        let is_pattern = |name: &String| name.contains(['*', '?']);
+        self.restricts() && (self.tables.is_empty() || self.tables.iter().any(is_pattern))
     }
 
     /// Returns true if there are no patterns.
@@ -54,6 +65,10 @@ impl Selection {
 fn lists(patterns: &[String], name: &str) -> bool {
     let name = Name::from(name);
     patterns.iter().any(|pattern| *pattern == name)
+}
+
+pub(super) fn matches_any(patterns: &[String], name: &str) -> bool {
+    patterns.iter().any(|pattern| matches(pattern, name))
 }
 
 /// Matches a name against a glob pattern. It backtracks only to the last `*`, so it takes at most

@@ -104,6 +104,7 @@ mod tests {
             key: Vec::new(),
             key_is_rowid: true,
             is_virtual: false,
+            schema_rowid: 0,
         };
         let some = |name: &str| (!name.is_empty()).then(|| Name::from(name));
         let change = |(before, after): (&str, &str)| TableChange {

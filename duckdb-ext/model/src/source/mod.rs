@@ -67,6 +67,8 @@ pub struct SourceTable {
     pub key_is_rowid: bool,
     /// Whether this is a virtual table, whose rows are read from its shadow tables.
     pub is_virtual: bool,
+    /// The table's rowid in `sqlite_schema`, which a rename keeps. It is no part of the definition.
+    pub schema_rowid: i64,
 }
 
 /// Equal definitions also spell their names alike, because a mirror shows the spelling.
@@ -78,6 +80,7 @@ impl PartialEq for SourceTable {
             key,
             key_is_rowid,
             is_virtual,
+            schema_rowid: _,
         } = self;
         name.is_spelled(&other.name)
             && *columns == other.columns
@@ -284,6 +287,8 @@ pub struct Identity {
     pub directory: Option<(u64, u64)>,
     /// The id of the cluster, if the source is one or is a node. A recovery changes it.
     pub cluster: Option<u32>,
+    /// Whether the store is encrypted.
+    pub is_encrypted: bool,
 }
 
 impl Identity {

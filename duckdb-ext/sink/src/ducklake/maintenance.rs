@@ -33,7 +33,7 @@ use maniac_model::source::now_ms;
 use maniac_model::sql::{Joined, Name, Sql, ident, literal, sql};
 
 /// The most snapshots to expire in one statement, which lists them.
-const EXPIRED_TOGETHER: usize = 50_000;
+pub(super) const EXPIRED_TOGETHER: usize = 50_000;
 /// Unreferenced files are kept at least this long for queries that are still running.
 const GRACE: Duration = Duration::from_secs(10 * 60);
 /// The share of deleted rows above which a file is rewritten.
@@ -441,7 +441,7 @@ impl MaintenanceRun<'_> {
 
 /// Describes a table for its compactions. An auxiliary table has no `table`, and only the lake of a
 /// tiered mirror has `rules`.
-fn describe_table<'t>(
+pub(super) fn describe_table<'t>(
     name: &'t str,
     table: Option<&MirrorTable>,
     rules: Option<&TierRules>,

@@ -11,6 +11,7 @@
 //!     expiry            chooses the snapshots that expire
 //!     file_pins         keeps the files that Iceberg snapshots need
 //!     statistics        corrects row counts, and deletes the statistics of superseded files
+//!   erasure             removes deleted rows and dropped columns from all files
 //!   layout              restores the partitions and the sort order of a mapping
 //!   reuse               reloads a table without replacing it
 //!   connection          runs transactions, and labels their snapshots
@@ -27,6 +28,7 @@ mod cold;
 mod compaction;
 mod connection;
 mod contention;
+pub mod erasure;
 mod expiry;
 mod file_pins;
 mod file_size;

@@ -12,6 +12,7 @@ use maniac_base::Version;
 
 use super::compaction::{has_layout, is_by_rowids, order_of_load};
 use super::connection::LakeConnection;
+use super::erasure;
 use super::layout::{self, has_partitions, partitioned_tables};
 use super::maintenance::{self, MaintenanceState};
 use super::reuse::{ColumnDefinition, clear_table, is_reusable};
@@ -466,6 +467,26 @@ impl DuckLakeSink {
             (&stored, &others),
             version,
         )
+    }
+
+    /// Rewrites the files that have deleted rows or dropped columns. Returns their number, and the
+    /// first snapshot without them.
+    ///
+    /// # Errors
+    /// Fails if a rewrite does. Those before it stay committed.
+    pub fn rewrite_for_erasure(&mut self, tables: &Tables, version: Version) -> Result<(u64, i64)> {
+        erasure::rewrite(&mut self.lake, tables, version)
+    }
+
+    /// Expires all snapshots before `before` that have files of the mirror, apart from those that
+    /// the views of a hot tier read. Returns their number.
+    ///
+    /// # Errors
+    /// Fails if the catalog cannot be written, or if the mirror has another owner.
+    pub fn expire_for_erasure(&self, before: i64) -> Result<u64> {
+        let link = self.maintenance.link.as_ref();
+        let in_use = link.map(|link| link.snapshots_in_use()).unwrap_or_default();
+        erasure::expire(&self.lake.connection, before, &in_use)
     }
 }
 

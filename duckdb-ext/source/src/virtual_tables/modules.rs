@@ -66,6 +66,7 @@ pub(crate) fn define(schema: &Schema, table: &Table) -> Result<VirtualTable, Str
         key: vec![0],
         key_is_rowid,
         is_virtual: true,
+        schema_rowid: table.schema_rowid,
     };
     Ok(VirtualTable {
         source,

@@ -20,6 +20,11 @@ impl Access {
         }
     }
 
+    /// Returns true if every user may read.
+    pub fn is_public(self) -> bool {
+        self.mode & 0o044 == 0o044
+    }
+
     /// Returns the mode for a copy that has `group`. If that is another group, its members and all
     /// other users get only what both classes have in the source.
     pub(crate) fn mode_for(self, group: u32) -> u32 {

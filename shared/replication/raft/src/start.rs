@@ -63,6 +63,10 @@ pub fn start(
                 store.path().display()
             )));
         }
+        // The node does not know who may read the cluster's other stores.
+        if store.last_written() == Version(0) {
+            store.permissions().make_private()?;
+        }
         // From now on the empty store refuses standalone commits.
         store.log().replica().begin_join()?;
     }

@@ -180,6 +180,11 @@ impl<'s> TreePage<'s> {
             .0
     }
 
+    /// Returns the offset after the cell pointer array.
+    pub(crate) fn pointers_end(&self) -> usize {
+        self.pointers + 2 * self.cells
+    }
+
     /// Returns the byte offset of cell `i`.
     ///
     /// # Errors

@@ -30,6 +30,7 @@ mod cipher;
 mod envelope;
 mod handover;
 mod key;
+mod mask;
 mod source;
 
 pub use cipher::{
@@ -38,4 +39,5 @@ pub use cipher::{
 pub use envelope::{Envelope, MAX_BYTES as MAX_ENVELOPE_BYTES, OpenEnvelope};
 pub use handover::{PublicKey, Recipient};
 pub use key::{DataKey, DataKeys, KeyError, KeyId, MasterKey, NoKey};
+pub use mask::MaskKey;
 pub use source::{GivenKey, KeyChoice, set_process_key};

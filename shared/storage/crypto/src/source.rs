@@ -84,7 +84,15 @@ fn ambient() -> Result<Option<GivenKey>, String> {
             choice: KeyChoice::Ambient,
         }));
     }
-    if let Some(text) = environment_variable("MANIAC_KEY")? {
+    from_environment("MANIAC_KEY", "MANIAC_KEYFILE")
+}
+
+/// Returns the key in `key_variable`, else that in the file which `file_variable` names.
+pub(crate) fn from_environment(
+    key_variable: &str,
+    file_variable: &str,
+) -> Result<Option<GivenKey>, String> {
+    if let Some(text) = environment_variable(key_variable)? {
         let text = Zeroizing::new(text.into_encoded_bytes());
         // Accept only hexadecimal: 32 characters are more likely a password than a raw key.
         let key = if text.trim_ascii().len() == 64 {
@@ -92,21 +100,20 @@ fn ambient() -> Result<Option<GivenKey>, String> {
         } else {
             Err(crate::KeyError)
         };
-        let key =
-            key.map_err(|_| "the environment variable MANIAC_KEY is not 64 hexadecimal digits")?;
-        let from = "the environment variable MANIAC_KEY".into();
+        let from = format!("the environment variable {key_variable}");
+        let key = key.map_err(|_| format!("{from} is not 64 hexadecimal digits"))?;
         return Ok(Some(GivenKey {
             key,
             from,
             choice: KeyChoice::Ambient,
         }));
     }
-    let Some(path) = environment_variable("MANIAC_KEYFILE")? else {
+    let Some(path) = environment_variable(file_variable)? else {
         return Ok(None);
     };
     let path = Path::new(&path);
     let from = format!(
-        "the key file {} (environment variable MANIAC_KEYFILE)",
+        "the key file {} (environment variable {file_variable})",
         path.display()
     );
     read(path, from, &KeyChoice::Ambient).map(Some)

@@ -33,6 +33,20 @@ impl<'a> Permissions<'a> {
         Ok(stat.access)
     }
 
+    /// Closes the store to all but its owner, if it is open to every user. A directory that only a
+    /// group shares keeps its mode.
+    ///
+    /// # Errors
+    /// `Log` if this process cannot change the directory's mode.
+    pub fn make_private(&self) -> Result<(), StoreError> {
+        let access = self.access()?;
+        if !access.is_public() {
+            return Ok(());
+        }
+        let path = self.log.path();
+        restrict(path, access.private()).map_err(StoreError::io(path, "restrict"))
+    }
+
     /// Closes the store to the users who cannot read `file`, which has `access`. Root also gives an
     /// empty store to the file's owner, if it is beside the file or in a directory of that owner.
     ///

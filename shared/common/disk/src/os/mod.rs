@@ -51,7 +51,8 @@ use self::process::avoid_standard_streams;
 use crate::{Access, Disk, File, Locks, Map, Open, Space, Stat, Words};
 
 pub use facilities::{
-    ChangeQueue, end_with_parent, prefer_for_oom_kill, release_free_memory, shorten_time_slice,
+    ChangeQueue, end_with_parent, is_foreign_peer, prefer_for_oom_kill, release_free_memory,
+    shorten_time_slice,
 };
 pub use foreign::ForeignFile;
 pub use fork::at_fork;
@@ -64,8 +65,8 @@ pub use paths::{
     try_lock_whole_file,
 };
 pub use permissions::{
-    access_for_copy, blocked_bits, hand_over, inherit_owner, is_exposed, limit_by_directories,
-    process_access, restrict,
+    access_for_copy, blocked_bits, create_like, hand_over, inherit_owner, is_exposed,
+    limit_by_directories, process_access, restrict, restrict_unopened,
 };
 pub use process::{
     at_exit, duplicate_stderr, find_symbol, mapped_files, path_of_pipe, peek, thread_cpu_time,

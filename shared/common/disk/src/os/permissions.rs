@@ -6,7 +6,7 @@
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown, lchown};
 use std::path::Path;
 
 use rustix::fs::{Dir, Mode, OFlags, openat};
@@ -120,12 +120,47 @@ pub fn restrict(path: &Path, source: Access) -> io::Result<()> {
             metadata.mode() & !source.forbidden_for(metadata.gid()),
         ))
     };
-    change().map_err(|error| {
-        io::Error::other(format!(
-            "users who cannot read the database could read this copy, and its mode cannot be changed: {error}. Choose \
-             a new path that this user can create, or have the owner run chmod go= on it"
-        ))
-    })
+    change().map_err(unrestricted)
+}
+
+/// Like [`restrict`], for a file on which this process holds POSIX locks. Closing any descriptor of
+/// the file would release them.
+///
+/// # Errors
+/// Fails if the file is exposed, and the process does not own it.
+pub fn restrict_unopened(path: &Path, source: Access) -> io::Result<()> {
+    if !is_exposed(path, source)? {
+        return Ok(());
+    }
+    // If the source's group may read it, let that group keep its access to the copy.
+    if source.mode & 0o040 != 0 {
+        let _ = lchown(path, None, Some(source.group));
+    }
+    let metadata = fs::metadata(path)?;
+    let mode = metadata.mode() & !source.forbidden_for(metadata.gid());
+    fs::set_permissions(path, Permissions::from_mode(mode)).map_err(unrestricted)
+}
+
+/// Creates an empty file with the access of `source`, or restricts the file that exists.
+///
+/// # Errors
+/// Fails if the file can be neither created nor restricted.
+pub fn create_like(path: &Path, source: Access) -> io::Result<()> {
+    let mut options = OpenOptions::new();
+    match options.write(true).create_new(true).mode(0o600).open(path) {
+        Ok(file) => assign(&file, source),
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            restrict_unopened(path, source)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+fn unrestricted(error: io::Error) -> io::Error {
+    io::Error::other(format!(
+        "users who cannot read the database could read this copy, and its mode cannot be changed: {error}. Choose \
+         a new path that this user can create, or have the owner run chmod go= on it"
+    ))
 }
 
 /// Implements [`crate::Disk::create_directory_for`].

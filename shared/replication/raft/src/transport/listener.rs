@@ -5,8 +5,11 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 
-use futures_util::future::{Either, select};
+use futures_util::TryStreamExt;
+use futures_util::future::{Either, ready, select};
+use maniac_disk::os::is_foreign_peer;
 use maniac_store::StoreError;
+use tokio::net::TcpStream;
 use tonic::body::Body;
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
@@ -29,6 +32,21 @@ fn server(credentials: Option<&Credentials>) -> Result<Server, tonic::transport:
         Some(credentials) => server.tls_config(credentials.server()),
         None => Ok(server),
     }
+}
+
+/// Without certificates, a node listens on loopback, and serves only its own user and root.
+fn is_trusted(stream: &TcpStream) -> bool {
+    let (Ok(local), Ok(peer)) = (stream.local_addr(), stream.peer_addr()) else {
+        return false;
+    };
+    let is_foreign = is_foreign_peer(local, peer);
+    if is_foreign {
+        tracing::warn!(
+            %peer,
+            "closed a connection that is not this user's or root's: other users need a node with TLS"
+        );
+    }
+    !is_foreign
 }
 
 impl Listener {
@@ -64,9 +82,12 @@ impl Listener {
         loop {
             let credentials = current();
             let service = service.clone();
+            let has_tls = credentials.is_some();
+            let admitted =
+                (&mut self.incoming).try_filter(|stream| ready(has_tls || is_trusted(stream)));
             let served = async {
                 server(credentials.as_deref())?
-                    .serve_with_incoming(service, &mut self.incoming)
+                    .serve_with_incoming(service, admitted)
                     .await
             };
             let renewed = async {

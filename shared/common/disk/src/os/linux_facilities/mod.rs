@@ -3,6 +3,7 @@
 mod inotify;
 mod isolated;
 mod socket_name;
+mod tcp_peer;
 
 use std::fs::{self, File};
 use std::io;
@@ -19,6 +20,7 @@ use rustix::thread::futex;
 pub use inotify::ChangeQueue;
 pub(crate) use isolated::IsolatedFile;
 pub(crate) use socket_name::SocketName;
+pub use tcp_peer::is_foreign_peer;
 
 /// A bulk write starts the writeback after each window of this size.
 const WRITEBACK_BYTES: u64 = 4 << 20;

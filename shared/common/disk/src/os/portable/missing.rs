@@ -3,6 +3,7 @@
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
@@ -70,3 +71,8 @@ pub fn prefer_for_oom_kill(_: u32) {}
 
 /// Leaves freed memory to the allocator.
 pub fn release_free_memory() {}
+
+/// Trusts every local user, because POSIX does not name the owner of a TCP connection.
+pub fn is_foreign_peer(_: SocketAddr, _: SocketAddr) -> bool {
+    false
+}

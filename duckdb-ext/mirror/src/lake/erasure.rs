@@ -1,0 +1,136 @@
+//! Erases what a mirror no longer shows from its lake, and from the lake's Iceberg tables.
+
+use std::time::Duration;
+
+use maniac_model::error::{Error, Result};
+use maniac_model::sql::Name;
+use maniac_sink::{
+    Connection, Continuity, DuckLakeSink, MaintenanceRequest, MaintenanceStep, StepReport,
+    downcast_mut, erasure,
+};
+
+use super::maintenance;
+use crate::applier::Applier;
+use crate::definition::Definition;
+use crate::pipeline::Pipeline;
+
+/// What the caller of an erasure accepts.
+#[derive(Clone, Copy)]
+pub struct ErasureOptions {
+    /// The snapshots of other clients and mirrors may expire too.
+    pub all_snapshots: bool,
+    /// The history tables keep their rows.
+    pub keep_histories: bool,
+}
+
+/// An erasure whose files have been rewritten. A hot tier must move on to them before the rest.
+#[derive(Clone, Copy)]
+pub struct Rewritten {
+    files: u64,
+    /// The first snapshot without the erased values.
+    snapshot: i64,
+}
+
+impl Pipeline {
+    /// Begins an erasure, by rewriting the lake's files that have values to erase.
+    ///
+    /// # Errors
+    /// Returns an input error, before any change, if the values would remain in a place that the
+    /// options do not accept. Otherwise it fails if a rewrite does.
+    pub fn begin_erasure(&mut self, options: ErasureOptions) -> Result<Rewritten> {
+        let applier = &mut self.applier;
+        applier.reconcile()?;
+        applier.connection().verify()?;
+        check_kept_tables(applier, options)?;
+        if !options.all_snapshots {
+            erasure::check_foreign_snapshots(applier.connection())?;
+        }
+
+        maintenance::protect_histories(&applier.context())?;
+        let cx = applier.context();
+        let lake = downcast_mut::<DuckLakeSink>(cx.sink).ok_or_else(not_a_lake)?;
+        let outcome = lake.rewrite_for_erasure(&cx.state.tables, cx.state.version);
+        // The connection to the catalog may have failed during a commit, so have the lake checked.
+        if outcome.is_err() {
+            (applier.connection()).with_continuity(Continuity::mark_in_doubt);
+        }
+        let (files, snapshot) = outcome?;
+        Ok(Rewritten { files, snapshot })
+    }
+
+    /// Completes an erasure, by expiring the earlier snapshots and deleting their files.
+    ///
+    /// # Errors
+    /// Returns `Busy` if a snapshot is still in use. After any error, another erasure completes it.
+    pub fn finish_erasure(&mut self, rewritten: Rewritten) -> Result<Vec<StepReport>> {
+        let lake = self.applier.lake().ok_or_else(not_a_lake)?;
+        let expired = lake.expire_for_erasure(rewritten.snapshot)?;
+        if let Some(iceberg) = &mut self.iceberg {
+            iceberg.publish_anew(&mut self.applier)?;
+        }
+        let clean = MaintenanceRequest {
+            steps: vec![MaintenanceStep::Clean],
+            dry_run: false,
+            older_than: Some(Duration::ZERO),
+        };
+        let cleaned = maintenance::run(&mut self.applier, &clean)?;
+        erasure::verify(self.applier.connection(), rewritten.snapshot)?;
+
+        let report = |step, count, unit| StepReport {
+            step,
+            name: self.applier.sink().target().catalog.clone(),
+            count,
+            unit,
+        };
+        let mut reports = vec![
+            report(MaintenanceStep::Rewrite, rewritten.files, "files"),
+            report(MaintenanceStep::Expire, expired, "snapshots"),
+        ];
+        reports.extend(cleaned);
+        Ok(reports)
+    }
+}
+
+fn not_a_lake() -> Error {
+    Error::input("only a mirror in a lake can be erased")
+}
+
+/// Fails if the lake has tables that still show old rows, which no erasure of files removes.
+fn check_kept_tables(applier: &Applier, options: ErasureOptions) -> Result<()> {
+    let Connection {
+        session, target, ..
+    } = applier.connection();
+    let mapper = &applier.state().mapper;
+    if let Some(table) = mapper
+        .stopped()
+        .values()
+        .find_map(|stop| stop.table.as_ref())
+    {
+        return Err(Error::input(format!(
+            "the table {table} has stopped, and so still has the rows that were deleted since: restart it first"
+        )));
+    }
+    for evolution in mapper.evolutions() {
+        if target.columns(session, &evolution.shadow_name()).is_some() {
+            return Err(Error::input(format!(
+                "maniac_evolve keeps a second form of {}: erase after its rollback_window",
+                evolution.table
+            )));
+        }
+    }
+
+    let definition = match Definition::of_tiers(session, target)? {
+        Some(definition) => definition,
+        None => Definition::current(session, target)?,
+    };
+    let histories = definition.histories(session, target).into_iter();
+    let histories: Vec<Name> = histories.map(|history| history.name).collect();
+    if histories.is_empty() || options.keep_histories {
+        return Ok(());
+    }
+    Err(Error::input(format!(
+        "the histories of the mirror ({}) keep deleted rows on purpose: delete those that must go from them, and \
+         then add keep_histories := true",
+        Name::join(&histories, ", ")
+    )))
+}
