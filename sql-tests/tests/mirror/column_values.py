@@ -270,9 +270,7 @@ def a_masked_column_is_protected_like_an_excluded_one():
         for table in run(f"SELECT table_name FROM duckdb_tables() WHERE schema_name = '{name}'"):
             assert "secret" not in "".join(run(f"FROM {name}.{table}")), (mask, change, table)
         assert ("users.mail" if "RENAME" in change else "contacts") in "".join(
-            run(
-                f"SELECT coalesce(stopped_tables, warnings) FROM maniac_status() WHERE mirror = '{name}'"
-            )
+            run(f"SELECT warnings FROM maniac_status() WHERE mirror = '{name}'")
         )
         run(f"CALL maniac_detach('{name}')")
 

@@ -370,6 +370,9 @@ def check_cell(kind, event, stack):
         for consumer_kind in consumer_kinds
     ]
     source.write("UPDATE t SET v = 0")
+    if event == "erase":
+        # The erasure would otherwise vacuum, and keep no version that the publisher has reached.
+        source.write("VACUUM")
     assert [consumer.rows() for consumer in consumers] == [["1|0"]] * len(consumers)
 
     getattr(source, event)()

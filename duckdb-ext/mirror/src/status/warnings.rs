@@ -41,10 +41,19 @@ pub(crate) fn collect(applier: &Applier) -> Vec<Warning> {
     for (source, column) in lineage.waiting_columns() {
         let table = applier.state().name_of(&source.into());
         let table = table.unwrap_or_else(|| source.into());
+        let name = format!("{source}.{column}");
+        let message = match lineage.lost_secrets(source) {
+            [] => waits(mirror, "column", &name),
+            secrets => format!(
+                "the new column {name} waits, and may be the concealed column {}, which its table has lost. If \
+                 so, conceal it in the table's mapping. Only its exact name admits it",
+                secrets.join(" or ")
+            ),
+        };
         warnings.push(Warning {
             subject: table.clone(),
             table,
-            message: waits(mirror, "column", &format!("{source}.{column}")),
+            message,
         });
     }
     for name in lineage.lost(applier.mappings()) {

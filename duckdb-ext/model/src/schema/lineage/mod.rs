@@ -164,6 +164,12 @@ impl Lineage {
         })
     }
 
+    /// Returns the concealed columns that a table has lost. A waiting one may be any of them.
+    pub fn lost_secrets(&self, table: &str) -> &[String] {
+        let record = self.records.get(&lower(table));
+        record.map_or(&[], |record| &record.dropped)
+    }
+
     /// Returns true if this column waits.
     pub fn is_waiting(&self, table: &str, column: &str) -> bool {
         let record = self.records.get(&lower(table));
@@ -178,7 +184,8 @@ impl Lineage {
     }
 
     /// Admits the waiting tables and columns that match the patterns, and releases the tables that
-    /// they name exactly. `tables` are those of the source.
+    /// they name exactly. `tables` are those of the source. In a table with
+    /// [lost secrets](Lineage::lost_secrets), a column needs its exact name too.
     pub fn admit(&mut self, patterns: &[String], tables: &[SourceTable]) {
         for table in tables {
             let name = table.name.folded();
@@ -187,7 +194,11 @@ impl Lineage {
                 self.trust(table);
             }
             if let Some(record) = self.records.get_mut(&name) {
-                record.admit(&name, patterns);
+                let mut patterns = patterns.to_vec();
+                if !record.dropped.is_empty() {
+                    patterns.retain(|pattern| !pattern.contains(['*', '?']));
+                }
+                record.admit(&name, &patterns);
             }
         }
     }

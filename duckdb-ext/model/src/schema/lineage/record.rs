@@ -304,7 +304,8 @@ impl ColumnChange<'_> {
                     && !self.is_itself(index, position)
                 {
                     return Some(format!(
-                        "its column {column} may be the concealed column {hidden} under another name"
+                        "{}.{column} may be the concealed column {hidden} under another name",
+                        self.next.table.name
                     ));
                 }
             }

@@ -102,6 +102,19 @@ fn a_concealed_column_lets_tables_and_columns_wait_until_they_are_admitted() {
 }
 
 #[test]
+fn no_pattern_admits_a_column_that_may_be_a_renamed_secret() {
+    let mut mirror = Mirror::without_passwords();
+    let tables = [table(1, "users", "name pw"), orders()];
+    mirror.follow(&tables, &[]);
+
+    mirror.lineage.admit(&["*".to_owned()], &tables);
+    assert_eq!(mirror.waiting(), ["users.pw"]);
+
+    mirror.lineage.admit(&["users.pw".to_owned()], &tables);
+    assert!(mirror.waiting().is_empty());
+}
+
+#[test]
 fn an_excluded_table_lets_only_tables_wait() {
     let mut mirror = Mirror::without_users();
     mirror.follow(&migrated(), &[]);
