@@ -267,6 +267,7 @@ SUITES = {
     ),
     "lake_triples": sql("combinations::random_", max_scale=16, CASES=4),
     "form_changes": sql("form_changes::random_", max_scale=16, CASES=12),
+    "planted_secrets": sql("planted_secrets::"),
     "jobs_file": sql("nightly_jobs::random_nights_of_a_file", max_scale=4, NIGHTS=100),
     "jobs_lake": sql("nightly_jobs::random_nights_of_a_lake", max_scale=1, NIGHTS=100),
     "jobs_tiers": sql("nightly_jobs::random_nights_of_tiers", max_scale=1, NIGHTS=100),

@@ -24,7 +24,7 @@ use crate::execute::stats::{LoadedTable, WriteStats};
 use crate::execute::{self, Executed};
 use crate::plan::recovery::{self, Decision, FailedMappings, Recovery};
 use crate::plan::{ChangedRows, ChangedTable};
-use crate::privacy::permissions::PrivateWal;
+use crate::privacy::wal::PrivateWal;
 use crate::read::changes::changed_tables;
 use crate::source_views::{SourceView, SourceViews};
 use crate::state::MirrorState;

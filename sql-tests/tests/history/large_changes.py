@@ -216,7 +216,9 @@ def a_mirror_skips_omitted_values():
     db = new_store(
         "CREATE TABLE notes(id INTEGER PRIMARY KEY, v); CREATE TABLE chunks(vectors); INSERT INTO chunks VALUES (zeroblob(100000))"
     )
-    mirror = duckdb(f"CALL maniac_attach('{STORE}', schema := 'm', tables := ['note*'])")
+    mirror = duckdb(
+        f"CALL maniac_attach('{STORE}', schema := 'm', tables := ['note*'], admit := ['*'])"
+    )
     for n in range(1, 6):
         db.executescript("BEGIN; INSERT INTO notes(v) VALUES (hex(zeroblob(50000)))")
         write_vector(db, n * 10_000)

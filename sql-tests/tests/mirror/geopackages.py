@@ -139,7 +139,7 @@ def geometries_from_gdal_arrive_as_wkb():
         run, url = start_duckdb()
         run("CALL maniac_attach('map.gpkg', schema := 'hot')")
         run(
-            "CALL maniac_attach('map.gpkg', schema := 'cold', lake := 'lake', tables := ['l_*', 'typed'])"
+            "CALL maniac_attach('map.gpkg', schema := 'cold', lake := 'lake', tables := ['l_*', 'typed'], admit := ['l_*'])"
         )
         run(
             "CALL maniac_attach('map.gpkg', schema := 'ice', lake := 'lake', tables := ['l_all'], iceberg := true)"

@@ -454,6 +454,8 @@ def a_history_is_complete_although_a_new_replica_is_slow():
                 "INSERT INTO t VALUES (9, 1); DELETE FROM t WHERE id = 9; SELECT maniac_checkpoint()"
             )
 
+            # A delayed removal by the first replica would otherwise hit the log of the second.
+            eventually(lambda: len(list(pathlib.Path().glob("cache/*/log/*.wals"))) == 1)
             shutil.rmtree("cache")
 
             assert mirror.rows() == source.rows(), vars(mirror)

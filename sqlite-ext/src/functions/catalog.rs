@@ -166,7 +166,6 @@ pub(crate) static FUNCTIONS: &[Function] = functions! {
     maniac_rekey(key): Write => key::rekey;
 
     /// Erases the history before a version, also in the bucket, and lists what remains as JSON.
-    /// The mode is 'dry run' or 'keep holders'.
     maniac_erase(before, [mode]): Write => erase::erase;
 
     // Object storage

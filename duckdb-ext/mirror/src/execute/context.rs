@@ -80,8 +80,12 @@ impl Context<'_> {
         if self.state.mapper.is_unchanged_since(&before.mapper) {
             return Ok(());
         }
-        mask::record_key(&mut self.state.mapper);
-        self.state.mapper.write(self.sink)
+        let mapper = &mut self.state.mapper;
+        let key = mask::key_to_record(mapper.mappings(), mapper.lineage());
+        if key != mapper.lineage().mask_key {
+            mapper.edit_lineage(|lineage| lineage.mask_key = key);
+        }
+        mapper.write(self.sink)
     }
 
     /// Labels the transaction with a message and the state's version.

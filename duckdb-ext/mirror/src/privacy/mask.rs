@@ -10,8 +10,6 @@ use maniac_duckdb_host::{Session, register_row_function};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{ColumnType, Lineage, Mapping, Mappings};
 
-use crate::state::mapper::Mapper;
-
 const FUNCTION: &str = "maniac_mask";
 
 /// The key is read once, so that it cannot change while a mirror runs.
@@ -59,16 +57,13 @@ pub(crate) fn missing_key(expression: &str) -> Option<&'static str> {
     fingerprint().err()
 }
 
-/// Stores the fingerprint in a mapper whose mappings use the key, and removes it from any other.
-pub(crate) fn record_key(mapper: &mut Mapper) {
-    let mut key = None;
-    if is_used(mapper.mappings()) {
-        // Without a key, the masked tables have stopped, and keep the values of the former one.
-        key = fingerprint().ok().or(mapper.lineage().mask_key.clone());
+/// Returns the fingerprint that a lineage must have beside these mappings, if they use the key.
+pub(crate) fn key_to_record(mappings: &Mappings, lineage: &Lineage) -> Option<String> {
+    if !is_used(mappings) {
+        return None;
     }
-    if key != mapper.lineage().mask_key {
-        mapper.edit_lineage(|lineage| lineage.mask_key = key);
-    }
+    // Without a key, the masked tables have stopped, and keep the values of the former one.
+    fingerprint().ok().or(lineage.mask_key.clone())
 }
 
 /// Fails unless this process has the key with which a mirror has masked its values. A resync

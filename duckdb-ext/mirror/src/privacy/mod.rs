@@ -6,3 +6,4 @@
 pub(crate) mod encryption;
 pub(crate) mod mask;
 pub(crate) mod permissions;
+pub(crate) mod wal;

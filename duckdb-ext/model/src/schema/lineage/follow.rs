@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::record::{NextTable, Record};
+use super::record::{NextTable, Record, lower};
 use super::slots::Slots;
-use super::{AdmissionRules, Guard, Lineage, lower};
+use super::{AdmissionRules, Guard, Lineage};
 use crate::schema::mapping::{Mapping, Mappings};
 use crate::schema::selection::{Selection, matches_any};
 use crate::source::{Commit, SourceTable, TableChange};

@@ -20,10 +20,10 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 pub use self::follow::NextSchema;
-use self::record::Record;
+use self::record::{Record, has_column, lower};
 use self::slots::Slots;
 use super::mapping::{Mapping, Mappings};
 use super::selection::{Selection, matches_any};
@@ -38,8 +38,7 @@ use crate::sql::{Name, literal};
 /// mirror that conceals something, a new table or column *waits*: the mirror continues without it,
 /// until the user *admits* it. A table that may have taken the place of another, or whose column
 /// may have, is *held back*: it receives no changes.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(from = "stored::StoredLineage")]
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Lineage {
     /// False until the mirror first needs a lineage.
     is_started: bool,
@@ -390,12 +389,4 @@ impl Lineage {
             has_same_history || (self.is_suspect(table) && former == mapping)
         })
     }
-}
-
-fn lower(name: &str) -> String {
-    name.to_ascii_lowercase()
-}
-
-fn has_column(table: &SourceTable, name: &str) -> bool {
-    table.columns.iter().any(|column| column.name == name)
 }

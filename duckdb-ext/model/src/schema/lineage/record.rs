@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use maniac_changeset::ROWID_COLUMN;
 use serde::{Deserialize, Serialize};
 
-use super::{has_column, lower};
 use crate::schema::mapping::Mapping;
 use crate::schema::selection::matches_any;
 use crate::source::{Commit, RowChange, SourceTable};
@@ -346,4 +345,12 @@ impl ColumnChange<'_> {
             .take_while(|column| !leading.contains(column))
             .count()
     }
+}
+
+pub(super) fn lower(name: &str) -> String {
+    name.to_ascii_lowercase()
+}
+
+pub(super) fn has_column(table: &SourceTable, name: &str) -> bool {
+    table.columns.iter().any(|column| column.name == name)
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 
 use super::Lineage;
 use super::record::Record;
@@ -11,7 +11,7 @@ use super::slots::Slots;
 /// The fields of a [`Lineage`], followed by those from which its records are made if it has none.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct StoredLineage {
+struct StoredLineage {
     is_started: bool,
     records: BTreeMap<String, Record>,
     slots: Slots,
@@ -34,8 +34,9 @@ struct Withholding {
     dropped: Vec<String>,
 }
 
-impl From<StoredLineage> for Lineage {
-    fn from(mut stored: StoredLineage) -> Lineage {
+impl<'de> Deserialize<'de> for Lineage {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Lineage, D::Error> {
+        let mut stored = StoredLineage::deserialize(deserializer)?;
         if !stored.tables.is_empty() {
             stored.is_started = true;
             let present = stored.tables.keys();
@@ -54,7 +55,7 @@ impl From<StoredLineage> for Lineage {
             };
             stored.records.insert(name, record);
         }
-        Lineage {
+        Ok(Lineage {
             is_started: stored.is_started,
             records: stored.records,
             slots: stored.slots,
@@ -64,6 +65,6 @@ impl From<StoredLineage> for Lineage {
             suspects: stored.suspects,
             renamed_exclusions: stored.renamed_exclusions,
             mask_key: stored.mask_key,
-        }
+        })
     }
 }
