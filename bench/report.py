@@ -165,11 +165,11 @@ def times_in_duckdb(name, tables, queries=GOALS):
     return " | ".join(row)
 
 
-def times_over_control(mirror, control):
+def times_over_control(mirror, control, name="analytics"):
     row = []
     for query in GOALS:
-        ms = query_figure("analytics", "DuckDB, ms", mirror, query)
-        control_ms = query_figure("analytics", "DuckDB, ms", control, query)
+        ms = query_figure(name, "DuckDB, ms", mirror, query)
+        control_ms = query_figure(name, "DuckDB, ms", control, query)
         row.append(MISSING if None in (ms, control_ms) else rounded(ms / control_ms))
     return " | ".join(row)
 
