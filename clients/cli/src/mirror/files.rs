@@ -82,14 +82,21 @@ pub(crate) fn service_directories(store: &Path) -> impl Iterator<Item = PathBuf>
 pub(crate) fn create_service_directory(store: &Path) -> io::Result<PathBuf> {
     let mut error = io::Error::other("there is no directory for caches: set MANIAC_CACHE_DIR");
     for directory in service_directories(store) {
-        let parent = directory.parent().unwrap_or(&directory);
-        let created = DirBuilder::new().recursive(true).mode(0o700).create(parent);
-        match created.and_then(|()| create_private(&directory)) {
+        match create_private_with_parents(&directory) {
             Ok(()) => return Ok(directory),
             Err(failure) => error = failure,
         }
     }
     Err(error)
+}
+
+fn create_private_with_parents(directory: &Path) -> io::Result<()> {
+    let parent = directory.parent().unwrap_or(directory);
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(parent)?;
+    create_private(directory)
 }
 
 /// Creates a directory that only this user can enter, or checks that the user owns it.

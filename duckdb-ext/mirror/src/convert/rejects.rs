@@ -470,7 +470,11 @@ fn add(
         let key = table.key_text(key.iter().cloned());
         let reason = reason(&value, shape.column_type);
         // Every value has a form as text, but that of a concealed column must not appear.
-        let text = fit(&value, ColumnType::Varchar).filter(|_| !table.conceals(*column));
+        let text = if table.conceals(*column) {
+            None
+        } else {
+            fit(&value, ColumnType::Varchar)
+        };
         writer.push([
             Cell::Integer(at.0 as i64),
             Cell::Bytes(table.name.as_bytes()),

@@ -83,11 +83,13 @@ impl PastTables {
         });
 
         for table in &chosen {
+            let is_mapped = report.mappings.get(&table.name).is_some();
             // If both names existed then, they were two tables.
-            let current_name = (report.lineage.current_name(&table.name))
-                .filter(|_| report.mappings.get(&table.name).is_none())
-                .filter(|name| chosen.iter().all(|other| other.name != *name))
-                .unwrap_or(&table.name);
+            let existed = |name: &str| chosen.iter().any(|other| other.name == name);
+            let current_name: &str = match report.lineage.current_name(&table.name) {
+                Some(name) if !is_mapped && !existed(name) => name,
+                _ => &table.name,
+            };
             let names = (table, current_name);
             let Some(mut mapping) =
                 (report.lineage).past_mapping(&report.mappings, &state.selection, names)

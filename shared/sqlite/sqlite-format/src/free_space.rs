@@ -106,7 +106,8 @@ fn in_tree_page(db: &Database<'_>, no: PageNo, parent: PageNo) -> Result<Remains
         if freeblock + FREEBLOCK_HEADER_LEN > usable {
             return Err(malformed(header + OFFSET_FIRST_FREEBLOCK));
         }
-        let (next, end) = (word(freeblock), freeblock + word(freeblock + 2));
+        let next = word(freeblock);
+        let end = freeblock + word(freeblock + 2);
         let content = bytes.get(freeblock + FREEBLOCK_HEADER_LEN..end);
         // The freeblocks are in ascending order, so the loop ends.
         if next != 0 && next < end {

@@ -78,7 +78,8 @@ impl Slots {
 
     /// Returns true if the table `from`, which has lost its rowid, may be the table `to` of `next`.
     fn may_be_renamed(&self, from: &str, to: &str, next: &Slots) -> bool {
-        let (original, candidate) = (self.0[from], next.0[to]);
+        let original = self.0[from];
+        let candidate = next.0[to];
         let has_its_rowid = candidate.rowid == original.rowid;
         let has_its_columns = candidate.columns == original.columns;
         if original.rowid == 0 || !(has_its_rowid || has_its_columns) {
