@@ -456,7 +456,7 @@ def other_types_are_converted_or_refused():
     assert "TIMESTAMP_NS" in error, error
     assert pyiceberg.read("casts", "other") == [(1,)]
 
-    run("CALL maniac_map('casts', 't')")
+    run("CALL maniac_map('casts', 't', columns := ['*', 'x'])")
     mirror.check()
     assert run("SELECT state FROM maniac_status(mirror := 'casts')") == [("Streaming",)]
 

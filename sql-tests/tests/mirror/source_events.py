@@ -229,7 +229,7 @@ class RunningMirror:
             f"CALL maniac_attach('{source.name}', branch := '{source.branch}', schema := 'm'"
         )
         self.shell = duckdb(f"{type(self).__name__}.duckdb")
-        self.shell(f"{self.attach})")
+        self.shell(f"{self.attach}, allow_plaintext := true)")
 
     def rows(self):
         self.shell("CALL maniac_wait('m')")
