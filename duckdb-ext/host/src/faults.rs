@@ -33,6 +33,8 @@ pub enum Fault {
     /// The cleanup of a catalog in SQLite compares times as text
     /// (findings/ducklake-sqlite-cleanup-ignores-time.sh).
     SqliteCleanupIgnoresTime,
+    /// `sqlite_query` refuses a statement without a result, such as VACUUM.
+    SqliteQueryNeedsRows,
     /// A lake expands placeholders such as `{DATA_PATH}` within the values that it commits.
     PlaceholdersInValues,
     /// An insert writes one file for each partition, whatever its size
@@ -65,6 +67,7 @@ impl Fault {
             | Fault::DefaultOrderReversesColumns
             | Fault::SqliteScanLeavesTransaction
             | Fault::SqliteCleanupIgnoresTime
+            | Fault::SqliteQueryNeedsRows
             | Fault::PlaceholdersInValues
             | Fault::PartitionsIgnoreFileSize
             | Fault::RowCountsOnlyGrow

@@ -16,6 +16,7 @@ pub(crate) static ERASE: Function<Instance> = Function {
         Parameter::Positional("mirror", Kind::Text),
         Parameter::Named("all_snapshots", Kind::Boolean),
         Parameter::Named("keep_histories", Kind::Boolean),
+        Parameter::Named("keep_free_space", Kind::Boolean),
     ],
     columns: maintain::COLUMNS,
     is_long: |_, _| true,
@@ -34,7 +35,11 @@ fn erase(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let options = ErasureOptions {
         all_snapshots: args.flag("all_snapshots"),
         keep_histories: args.flag("keep_histories"),
+        keep_free_space: args.flag("keep_free_space"),
     };
+    let session = instance.sessions.lease()?;
+    mirror.check_free_space(&session, options)?;
+    drop(session);
     // The lake must have the deletions that the caller has made in the source.
     tiers::catch_up(&mirror)?;
 

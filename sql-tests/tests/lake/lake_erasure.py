@@ -1,16 +1,20 @@
 """After `maniac_erase`, no file of a lake or of its Iceberg tables has a deleted or concealed value."""
 
+import os
 import pathlib
+import subprocess
 import zlib
 
 from cases import case, run_case
-from lake_catalog import DuckDB, open_store, refused
+from hosts import TOOLS
+from lake_catalog import DuckDB, Postgres, open_store, refused
 
 # The mark is the column's greatest value, and so is also among the statistics of its file.
 MARK = "zz-erased"
+SQLITE = "sqlite:lake.sqlite"
 
 
-def start(options="", catalog="lake.ducklake"):
+def start(options="", catalog=SQLITE):
     """Returns a store whose user 7 has the mark, and a DuckDB that mirrors it."""
     db = open_store()
     db.executescript(f"""CREATE TABLE users(id INTEGER PRIMARY KEY, email TEXT, city TEXT);
@@ -45,10 +49,16 @@ def marked(run):
     for table in "ducklake_file_column_stats", "ducklake_table_column_stats":
         if MARK in str(run(f"FROM __ducklake_metadata_lake.{table}")):
             places.append(table)
-    return places
+    return places + files_with_mark(".", "lake.sqlite*")
 
 
-def erase_a_deleted_row(options="", catalog="lake.ducklake", table="lake.shop.users"):
+def files_with_mark(folder, pattern):
+    return [
+        path for path in pathlib.Path(folder).glob(pattern) if MARK.encode() in path.read_bytes()
+    ]
+
+
+def erase_a_deleted_row(options="", catalog=SQLITE, table="lake.shop.users", duckdb_files=None):
     db, run = start(options, catalog)
     if "iceberg" in options:
         run("CALL maniac_iceberg('shop')")
@@ -56,7 +66,11 @@ def erase_a_deleted_row(options="", catalog="lake.ducklake", table="lake.shop.us
     run("CALL maniac_wait('shop')")
     assert marked(run), "the search finds the value while it is there"
 
-    run("CALL maniac_erase('shop')")
+    if duckdb_files:
+        refused(run, "CALL maniac_erase('shop')", f"{duckdb_files}: add keep_free_space := true")
+        run("CALL maniac_erase('shop', keep_free_space := true)")
+    else:
+        run("CALL maniac_erase('shop')")
 
     assert marked(run) == []
     db.execute("UPDATE users SET city = 'oslo' WHERE id < 10")
@@ -72,9 +86,35 @@ def smoke_a_deleted_row():
     erase_a_deleted_row()
 
 
+@case(duckdb="1.5.5")
+def duckdb_1_cannot_vacuum_a_catalog_in_sqlite():
+    _, run = start()
+    refused(run, "CALL maniac_erase('shop')", "lake.sqlite: add keep_free_space := true")
+
+
 @case
-def a_deleted_row_with_a_catalog_in_sqlite():
-    erase_a_deleted_row(catalog="sqlite:lake.sqlite")
+def a_deleted_row_with_a_catalog_in_postgres():
+    server = Postgres()
+    erase_a_deleted_row(catalog=server.catalog)
+
+    server.sql("CHECKPOINT")
+    assert files_with_mark(server.home, "data/base/*/*") == []
+
+
+@case
+def smoke_a_catalog_in_duckdb_is_replaced_by_its_copy():
+    run = erase_a_deleted_row(catalog="lake.ducklake", duckdb_files="lake.ducklake")
+    run.exit()
+
+    copy = "ATTACH 'lake.ducklake' AS old; ATTACH 'copy' AS new; COPY FROM DATABASE old TO new"
+    subprocess.run([TOOLS / "duckdb", "-c", copy], check=True)
+    os.replace("copy", "lake.ducklake")
+
+    assert files_with_mark(".", "lake.ducklake*") == []
+    run = DuckDB("lake.ducklake")
+    open_store().execute("DELETE FROM users WHERE id = 8")
+    run("CALL maniac_attach('shop.maniac', lake := 'lake')")
+    assert run("SELECT count(*) FROM lake.shop.users") == [(998,)]
 
 
 @case
@@ -86,7 +126,8 @@ def smoke_a_deleted_row_in_iceberg():
 
 @case
 def smoke_a_deleted_row_in_tiers():
-    erase_a_deleted_row(", tiered := true, hot_for := '0 seconds'", table="olap.shop.users")
+    options = ", tiered := true, hot_for := '0 seconds'"
+    erase_a_deleted_row(options, table="olap.shop.users", duckdb_files="olap.duckdb")
 
 
 @case

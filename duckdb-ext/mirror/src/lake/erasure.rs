@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use maniac_duckdb_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::Name;
 use maniac_sink::{
@@ -12,7 +13,9 @@ use maniac_sink::{
 use super::maintenance;
 use crate::applier::Applier;
 use crate::definition::Definition;
+use crate::mirror::Mirror;
 use crate::pipeline::Pipeline;
+use crate::privacy::wal::database_file;
 
 /// What the caller of an erasure accepts.
 #[derive(Clone, Copy)]
@@ -21,6 +24,8 @@ pub struct ErasureOptions {
     pub all_snapshots: bool,
     /// The history tables keep their rows.
     pub keep_histories: bool,
+    /// The free space of a catalog or a hot tier that is a DuckDB file may keep the values.
+    pub keep_free_space: bool,
 }
 
 /// An erasure whose files have been rewritten. A hot tier must move on to them before the rest.
@@ -74,7 +79,9 @@ impl Pipeline {
             older_than: Some(Duration::ZERO),
         };
         let cleaned = maintenance::run(&mut self.applier, &clean)?;
-        erasure::verify(self.applier.connection(), rewritten.snapshot)?;
+        let connection = self.applier.connection();
+        erasure::verify(connection, rewritten.snapshot)?;
+        erasure::vacuum_catalog(&connection.session, &connection.target)?;
 
         let report = |step, count, unit| StepReport {
             step,
@@ -88,6 +95,35 @@ impl Pipeline {
         ];
         reports.extend(cleaned);
         Ok(reports)
+    }
+}
+
+impl Mirror {
+    /// Fails if a database file would keep erased values, unless the options accept that. DuckDB never
+    /// overwrites its free blocks, and a file cannot be replaced while it is attached.
+    ///
+    /// # Errors
+    /// Returns an input error that names the files and the way out, or the error of a query.
+    pub fn check_free_space(&self, session: &Session, options: ErasureOptions) -> Result<()> {
+        if options.keep_free_space {
+            return Ok(());
+        }
+        let lake = self.tiers().map(|(link, _)| &link.lake);
+        let mut files = Vec::new();
+        for target in [&self.target].into_iter().chain(lake) {
+            if !erasure::can_vacuum(target) {
+                files.extend(database_file(session, target)?);
+            }
+        }
+        if files.is_empty() {
+            return Ok(());
+        }
+        let files: Vec<_> = files.iter().map(|file| file.to_string_lossy()).collect();
+        Err(Error::input(format!(
+            "DuckDB would keep the values in the free space of {}: add keep_free_space := true, and \
+             afterwards rewrite each such file, with COPY FROM DATABASE or with SQLite's VACUUM",
+            files.join(" and ")
+        )))
     }
 }
 

@@ -9,7 +9,7 @@ use maniac_model::sql::{literal, sql};
 use maniac_sink::Target;
 
 /// Returns the local file that has a target's tables, or the catalog of its lake.
-pub(super) fn database_file(session: &Session, target: &Target) -> Result<Option<PathBuf>> {
+pub(crate) fn database_file(session: &Session, target: &Target) -> Result<Option<PathBuf>> {
     if target.is_in_postgres() {
         return Ok(None);
     }

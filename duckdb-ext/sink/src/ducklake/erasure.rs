@@ -5,6 +5,7 @@
 //!   rewrite    each file that has such values
 //!   expire     the snapshots before that, and let maintenance delete their files
 //!   verify     the catalog lists none of them any more
+//!   vacuum     the catalog, which had their statistics
 //! ```
 
 use std::collections::{BTreeSet, HashSet};
@@ -21,6 +22,7 @@ use super::file_size::FileSizes;
 use super::files::{current_files, own_tables};
 use super::maintenance::{EXPIRED_TOGETHER, describe_table};
 use super::metadata::MetadataWriter;
+pub use super::vacuum::{can_vacuum, vacuum_catalog};
 use crate::lake_snapshots::{current_snapshot, history, own_snapshot_filter};
 use crate::{Connection, Target, state};
 

@@ -12,6 +12,7 @@
 //!     file_pins         keeps the files that Iceberg snapshots need
 //!     statistics        corrects row counts, and deletes the statistics of superseded files
 //!   erasure             removes deleted rows and dropped columns from all files
+//!     vacuum            removes their statistics from the catalog's free space
 //!   layout              restores the partitions and the sort order of a mapping
 //!   reuse               reloads a table without replacing it
 //!   connection          runs transactions, and labels their snapshots
@@ -45,6 +46,7 @@ mod snapshots;
 pub(crate) mod sqlite_catalog;
 pub(crate) mod statistics;
 pub mod upgrade;
+mod vacuum;
 
 pub use contention::starvation_advice;
 pub use file_pins::FilePins;
