@@ -13,7 +13,7 @@ cd "$(dirname "$0")/.."
 work=$PWD/target/bench out=bench/results build=release failed=
 [ "${1:-}" != --no-build ] || { out=$work/quick build= && shift; }
 [ "${MANIAC_BENCH_SCALE:-1}" = 1 ] || out=$work/quick
-[ $# -gt 0 ] || set -- pipeline pipeline_1_5 analytics analytics_1_5 \
+[ $# -gt 0 ] || set -- pipeline pipeline_1_5 analytics analytics_1_5 instants \
     shapes commits speedtest1 follow large_file running_costs cold_reads \
     reports regions tpc_views merges migrations temporary_branches deployment
 mkdir -p "$out" "$work"

@@ -61,6 +61,7 @@ ENUMS = {
     "HistoryValues": "duckdb-ext/model/src/schema/mapping.rs",
     "Mode": "duckdb-ext/model/src/config/options.rs",
     "OnMismatch": "duckdb-ext/model/src/schema/mismatch.rs",
+    "TimeZone": "duckdb-ext/model/src/schema/time_zone.rs",
 }
 FLATTENED = {"Options": "duckdb-ext/model/src/config/options.rs"}
 
@@ -128,13 +129,16 @@ def choices(name):
     """Yields a nested list item for each value of an enum."""
     serde, variants = definition((ROOT / ENUMS[name]).read_text(), name)
     separator = {"snake_case": "_", "lowercase": ""}.get(serde.get("rename_all"))
-    if separator is None:
-        raise SourceError(f"{name} needs rename_all with snake_case or lowercase")
     for variant in variants:
         if not VARIANT.fullmatch(variant.declaration):
             raise SourceError(f"`{variant.declaration}` of {name} is not a plain variant")
-        value = separator.join(re.findall(r"[A-Z][a-z0-9]*", variant.declaration)).lower()
-        yield list_item(f"`{variant.serde.get('rename', value)}`", variant, indent="  ")
+        if "rename" in variant.serde:
+            value = variant.serde["rename"]
+        elif separator is not None:
+            value = separator.join(re.findall(r"[A-Z][a-z0-9]*", variant.declaration)).lower()
+        else:
+            raise SourceError(f"{name} needs rename_all with snake_case or lowercase")
+        yield list_item(f"`{value}`", variant, indent="  ")
 
 
 def entries(source, name, omitted=None):

@@ -306,6 +306,12 @@ pub(crate) struct Query {
     /// Use no served mirror, and so none of its mappings and views
     #[arg(long, conflicts_with = "mirror")]
     pub unserved: bool,
+    /// Read timestamps as instants in UTC, or leave them without a zone [default: none]
+    #[arg(long, value_name = "ZONE", value_parser = ["UTC", "none"], conflicts_with = "mirror")]
+    pub time_zone: Option<String>,
+    /// What becomes of a value that does not fit its column's type [default: stop]
+    #[arg(long, value_name = "POLICY", value_parser = ["stop", "widen", "round", "null"], conflicts_with = "mirror")]
+    pub on_mismatch: Option<String>,
     /// Read a served mirror as it is, even if it is behind or has failed
     #[arg(long)]
     pub no_wait: bool,

@@ -279,6 +279,9 @@ pub(super) fn logical_type_of(column: ColumnType) -> LogicalType {
         ColumnType::Date => ffi::DUCKDB_TYPE_DUCKDB_TYPE_DATE,
         ColumnType::Time => ffi::DUCKDB_TYPE_DUCKDB_TYPE_TIME,
         ColumnType::Timestamp | ColumnType::CoreDataTime => ffi::DUCKDB_TYPE_DUCKDB_TYPE_TIMESTAMP,
+        ColumnType::TimestampTz | ColumnType::CoreDataTimeTz => {
+            ffi::DUCKDB_TYPE_DUCKDB_TYPE_TIMESTAMP_TZ
+        }
         ColumnType::Uuid => ffi::DUCKDB_TYPE_DUCKDB_TYPE_UUID,
         // This is the type of the elements, which is wrapped in a list below.
         ColumnType::Vector(Element::Float) => ffi::DUCKDB_TYPE_DUCKDB_TYPE_FLOAT,
@@ -330,6 +333,7 @@ pub(super) unsafe fn column_type_of(logical: ffi::duckdb_logical_type) -> Option
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_DATE => ColumnType::Date,
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_TIME => ColumnType::Time,
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_TIMESTAMP => ColumnType::Timestamp,
+            ffi::DUCKDB_TYPE_DUCKDB_TYPE_TIMESTAMP_TZ => ColumnType::TimestampTz,
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_UUID => ColumnType::Uuid,
             ffi::DUCKDB_TYPE_DUCKDB_TYPE_LIST => ColumnType::Vector(element_of(logical)?),
             _ => return None,

@@ -30,6 +30,7 @@ use crate::source_views::{SourceView, SourceViews};
 use crate::state::MirrorState;
 use crate::state::mapper::Mapper;
 use crate::state::record_file::RecordFile;
+use crate::state::stopped::StopCause;
 
 /// The state that a transaction in doubt may have changed. A transaction is *in doubt* if it has
 /// reported an error but may have committed.
@@ -312,7 +313,7 @@ impl Applier {
             // Retry only once for each mapping, so that the loop ends.
             let is_new_failure = match table {
                 Some(table) => failed_mappings
-                    .insert(table.into(), error.to_string())
+                    .insert(table.into(), StopCause::of(&error))
                     .is_none(),
                 None => false,
             };
@@ -419,7 +420,8 @@ impl Applier {
             self.state.version = version;
             self.in_doubt = InDoubt::Configuration;
             // A mirror that has never had mappings has stored none.
-            if let Some(mapper) = Mapper::read(session, target)? {
+            if let Some(mut mapper) = Mapper::read(session, target)? {
+                mapper.keep_failed_rows_of(&self.state.mapper);
                 self.state.mapper = mapper;
             }
             self.state.read_tables(connection)?;
@@ -480,14 +482,12 @@ impl Applier {
         let Some(&Commit { version, .. }) = commits.last() else {
             return Ok(WriteStats::default());
         };
-        let changes_stopped_table = commits
-            .iter()
-            .flat_map(Commit::changed_tables)
-            .any(|table| self.state.mapper.is_stopped(table));
-        // The changes may have removed the rows on which the table's mapping failed, so try it
-        // again soon.
-        if changes_stopped_table {
-            self.restart.schedule();
+        // The changes may have removed the row that has stopped a table, so try it again soon.
+        for (table, stopped) in self.state.mapper.stopped() {
+            let may_end_stop = |commit| stopped.cause.may_end_with(table, commit);
+            if commits.iter().any(may_end_stop) {
+                self.restart.schedule();
+            }
         }
 
         // The first attempt consumes these net changes. A retry computes them again.
@@ -532,7 +532,10 @@ impl Applier {
                 Decision::Retry => {
                     tracing::warn!(kind = ?error.kind(), version = version.0, "retrying a batch")
                 }
-                Decision::Fail => return Err(error),
+                Decision::Fail => {
+                    tracing::warn!(kind = ?error.kind(), version = version.0, "a batch has failed");
+                    return Err(error);
+                }
             }
         }
     }
@@ -706,7 +709,7 @@ impl Applier {
 
         // Then retry the stopped views whose delay has passed, recompute the stale ones, and start
         // the next refreshes.
-        self.state.views.restart_due();
+        self.state.views.restart(Backoff::take_due);
         self.recompute_stale_views(ViewPlans::Keep)?;
         self.state.views.maintain_tables(&mut *self.sink);
         self.refreshes.start_due(
@@ -728,20 +731,27 @@ impl Applier {
         })
     }
 
-    /// Restarts the stopped tables without waiting for their timer, if their rows have changed.
-    pub(crate) fn restart_tables_now(&mut self) -> Result<()> {
-        if self.restart.remaining().is_some() {
-            self.restart_tables()
-        } else {
-            Ok(())
+    /// Restarts the stopped tables and views without waiting for their timers, if their rows have
+    /// changed.
+    pub(crate) fn restart_now(&mut self) -> Result<()> {
+        if self.restart.take_scheduled() {
+            self.restart_tables()?;
         }
+        self.state.views.restart(Backoff::take_scheduled);
+        self.recompute_stale_views(ViewPlans::Keep)
     }
 
     fn restart_tables(&mut self) -> Result<()> {
         if self.context().plan(|planner| planner.can_restart())? {
             // Applying the same mappings again reloads the stopped tables that now work. No caller
             // watches its progress.
-            self.configure(self.mappings().clone(), &|_, _| ())?;
+            let restarted = self.configure(self.mappings().clone(), &|_, _| ());
+            if restarted.is_err() {
+                // The row may not change again, so nothing else would cause another attempt.
+                self.restart.schedule();
+            }
+            restarted?;
+            self.refresh_source_views();
         }
         if self.state.mapper.stopped().is_empty() {
             self.restart = Backoff::default();
@@ -775,8 +785,8 @@ impl Applier {
     /// Reloads the tables that `drift` names, recomputes their views, and returns the number of
     /// tables.
     pub(crate) fn repair(&mut self, drift: &Drift) -> Result<u64> {
-        let outcome = self.transaction(|cx| {
-            let plan = cx.plan(|planner| planner.repair(drift, &FailedMappings::new()));
+        let outcome = self.transaction_isolating_failures(&|_, _| false, |cx, failed_mappings| {
+            let plan = cx.plan(|planner| planner.repair(drift, failed_mappings));
             execute::run(cx, plan, &|_, _| ())
         });
         if outcome.is_err() {

@@ -32,7 +32,7 @@ pub(crate) fn mismatch_error() -> Error {
     }
 }
 
-fn of_class(class: ErrorClass) -> Error {
+pub(crate) fn of_class(class: ErrorClass) -> Error {
     Error::Database {
         class,
         cause: None,

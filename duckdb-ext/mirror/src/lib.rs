@@ -70,7 +70,7 @@ mod time_travel;
 mod worker;
 
 pub use applier::Applier;
-pub use audit::verify::{Verified, check_tables, verify};
+pub use audit::verify::{Verified, check_tables, restart_corrected, verify};
 pub use bootstrap::attach::attach;
 pub use bootstrap::named_tables::check_selected;
 pub use bootstrap::overlay::{ForkTables, ForkedMirror, fork};

@@ -300,17 +300,6 @@ impl Mirror {
         self.inner.lock().report.table_changes
     }
 
-    /// Returns the names of the stopped tables. One that has stopped before it was
-    /// created has its name in the source.
-    pub fn stopped_tables(&self) -> Vec<Name> {
-        let inner = self.inner.lock();
-        let stopped = inner.report.stopped.iter();
-        stopped
-            .map(|(source, stopped)| stopped.table.as_ref().unwrap_or(source))
-            .cloned()
-            .collect()
-    }
-
     pub(crate) fn applied(&self) -> Version {
         self.inner.lock().report.applied
     }

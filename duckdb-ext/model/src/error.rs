@@ -86,6 +86,18 @@ pub enum Error {
         key: String,
         reason: String,
     },
+    /// A row cannot be mirrored, and stops its source table. `problem` and `remedy` have no values.
+    #[error(
+        "table {table} cannot take the row {key}: {problem}{}. {remedy}",
+        shown(value)
+    )]
+    Row {
+        table: String,
+        key: String,
+        problem: String,
+        value: Option<String>,
+        remedy: &'static str,
+    },
     /// A mapping is invalid for its table. `key` names the setting at fault.
     #[error("the mapping of table {table} doesn't fit: {key}: {message}")]
     Mapping {
@@ -96,6 +108,13 @@ pub enum Error {
     /// A table might reveal a column that a mapping conceals.
     #[error("table {table} is held back: {reason}")]
     HeldBack { table: String, reason: String },
+}
+
+fn shown(value: &Option<String>) -> String {
+    match value {
+        Some(value) => format!(" ({value})"),
+        None => String::new(),
+    }
 }
 
 /// The class of a DuckDB error, as far as the extension distinguishes them.
@@ -168,6 +187,14 @@ impl Error {
                     "{column} of table {table} cannot be computed for a row: repair it, or change the mapping"
                 )
             }
+            Error::Row {
+                table,
+                problem,
+                remedy,
+                ..
+            } => format!(
+                "table {table} cannot take a row, which maniac_wait names: {problem}. {remedy}"
+            ),
             Error::Database { class, .. } => {
                 format!("DuckDB has failed ({class:?}): see maniac_status()")
             }
@@ -197,7 +224,9 @@ impl Error {
     /// Returns the source table that this error stops, if the other tables can continue.
     pub fn stopped_table(&self) -> Option<&str> {
         match self {
-            Error::Mapping { table, .. } | Error::HeldBack { table, .. } => Some(table),
+            Error::Mapping { table, .. }
+            | Error::HeldBack { table, .. }
+            | Error::Row { table, .. } => Some(table),
             _ => None,
         }
     }
@@ -253,6 +282,7 @@ impl Error {
             Error::Input(_)
             | Error::TypeMismatch { .. }
             | Error::Transform { .. }
+            | Error::Row { .. }
             | Error::Mapping { .. }
             | Error::HeldBack { .. } => Kind::Input,
             Error::Unreadable { .. } | Error::DuplicateKey { .. } => Kind::Corrupt,

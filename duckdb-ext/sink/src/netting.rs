@@ -60,6 +60,8 @@ pub struct NetTable {
     /// The indexes of the columns that no update changes. They remain valid after patches have been
     /// completed to whole rows.
     pub unchanged: Vec<usize>,
+    /// For a table with a row filter, the number of old rows that the filter includes, if it is known.
+    pub included_before: Option<u64>,
 }
 
 impl NetTable {
@@ -199,6 +201,7 @@ impl Netting {
             changes.sort_by_key(number);
         }
         NetTable {
+            included_before: None,
             unchanged: unchanged_columns(&changes),
             changes,
             mapped: None,

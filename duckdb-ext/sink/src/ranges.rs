@@ -142,6 +142,8 @@ impl Ranges {
             .as_ref()
             .map(|rows| sql!("(FROM {rows} WHERE {condition})"));
         Some(Cow::Owned(NetTable {
+            // The count is known only for all changes together.
+            included_before: None,
             changes: changes.changes.iter().filter(is_in_set).cloned().collect(),
             mapped,
             transient: Vec::new(),

@@ -10,14 +10,15 @@ use crate::catalog_location::{CatalogLocation, top_level_schemas};
 use maniac_duckdb_host::sessions::Sessions;
 use maniac_duckdb_host::{Fault, Release, Row, Session};
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::{ColumnType, MirrorTable, Names, Step, typed_literal};
+use maniac_model::schema::{ColumnType, MirrorTable, Names, Step, TimeZone, typed_literal};
+use maniac_model::source::SourceTable;
 use maniac_model::sql::{Joined, Name, Sql, ident, literal, sql};
 use parking_lot::Mutex;
 
 /// The schema that holds a mirror, in a DuckDB database or in a [`Lake`].
 ///
 /// The tables of an ordinary DuckDB database are called *native* tables.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 pub struct Target {
     /// The name of the attached database.
     pub catalog: Name,
@@ -26,6 +27,25 @@ pub struct Target {
     kind: TargetKind,
     /// The location of a lake's catalog.
     pub(crate) location: Option<CatalogLocation>,
+    /// Decides the type of the timestamps in new tables. Only an attach sets it.
+    pub time_zone: TimeZone,
+}
+
+/// Equal targets are the same place, whatever a mirror writes there.
+impl PartialEq for Target {
+    fn eq(&self, other: &Target) -> bool {
+        let Target {
+            catalog,
+            schema,
+            kind,
+            location,
+            time_zone: _,
+        } = self;
+        *catalog == other.catalog
+            && *schema == other.schema
+            && *kind == other.kind
+            && *location == other.location
+    }
 }
 
 /// The types in `duckdb_databases()` that can hold a mirror, as a list of SQL literals.
@@ -205,6 +225,7 @@ impl Target {
                 _ => TargetKind::Native,
             },
             location: None,
+            time_zone: TimeZone::default(),
         }
     }
 
@@ -506,6 +527,11 @@ impl Target {
     /// Returns an unquoted name for messages, such as `lake.shop`.
     pub fn display_name(&self) -> String {
         format!("{}.{}", self.catalog, self.schema)
+    }
+
+    /// Defines the mirror of a source table without a mapping. It claims its name from `names`.
+    pub fn define(&self, source: &SourceTable, names: &mut Names) -> MirrorTable {
+        MirrorTable::of_source(source, names, &self.reserved_names()).in_zone(self.time_zone)
     }
 
     /// Returns the names that columns cannot have.

@@ -180,12 +180,13 @@ pub(crate) fn apply_with(
     }
 
     let old_keys = changes.keys(Net::was_there);
-    let expected = old_keys.len() as u64;
     let deleted = delete(&old_keys)?;
-    // A mapping's row filter may have omitted some of the rows from the mirror, so only without one
-    // is a shortfall a sign of drift.
-    if deleted > expected || (deleted < expected && !has_row_filter(table)) {
-        return Ok(Outcome::of_count(table, deleted, old_keys.len()));
+    // A row filter may have omitted some of the rows from the mirror. A shortfall is a sign of drift
+    // only if their number is known.
+    let expected = changes.included_before.unwrap_or(old_keys.len() as u64);
+    let may_fall_short = has_row_filter(table) && changes.included_before.is_none();
+    if deleted > expected || (deleted < expected && !may_fall_short) {
+        return Ok(Outcome::of_count(table, deleted, expected as usize));
     }
 
     // The new rows of a mapped table come from a relation that applies the mapping.
@@ -208,7 +209,7 @@ pub(crate) fn apply_with(
 }
 
 /// Returns true if the table's mapping may omit rows of the source.
-pub(crate) fn has_row_filter(table: &MirrorTable) -> bool {
+pub fn has_row_filter(table: &MirrorTable) -> bool {
     table
         .projection
         .as_ref()

@@ -195,8 +195,8 @@ impl CommandServer {
     }
 }
 
-/// Waits until a mirror or a set has all earlier commits. Fails if `query` may read a stopped
-/// table, or without a query, if any table has stopped.
+/// Waits until a mirror or a set has all earlier commits. Fails if `query` may read the history
+/// of a stopped table, or without a query, if any table has stopped.
 fn wait(instance: &Instance, name: &str, query: Option<&str>, options: WaitOptions) -> Result<()> {
     let mirrors = match instance.tenant_set(name) {
         Some(set) => {
@@ -216,36 +216,19 @@ fn wait(instance: &Instance, name: &str, query: Option<&str>, options: WaitOptio
     };
     for mirror in mirrors {
         let checked = maniac_mirror::check_tables(&mirror);
-        if checked.is_err() && query.is_none_or(|query| may_read_stopped_table(&mirror, query)) {
+        if checked.is_err() && query.is_none_or(|query| may_read_stopped_history(&mirror, query)) {
             return checked;
         }
     }
     Ok(())
 }
 
-/// Returns true if a query names a stopped table, its history, or a view over one of them.
-fn may_read_stopped_table(mirror: &Mirror, query: &str) -> bool {
+/// Returns true if a query names the history of a stopped table, which does not fail by itself.
+fn may_read_stopped_history(mirror: &Mirror, query: &str) -> bool {
     let report = mirror.report();
-    let mut stale = mirror.stopped_tables();
-    for source in report.stopped.keys() {
-        // The views of the source have the table's name there.
-        stale.push(source.clone());
-        let mapping = report.mappings.get(source).cloned().unwrap_or_default();
-        stale.extend(mapping.history.or(mapping.soft_deletes).map(Name::from));
-    }
-
-    let source_views = report.views.into_iter().map(|view| (view.name, view.sql));
-    let materialized = report.materialized_views.into_iter();
-    let mut views =
-        Vec::from_iter(source_views.chain(materialized.map(|view| (view.name, view.sql))));
-    while let Some(name) = stale.pop() {
-        if mentions(query, &name) {
-            return true;
-        }
-        let readers = views.extract_if(.., |(_, sql)| mentions(sql, &name));
-        stale.extend(readers.map(|(view, _)| view));
-    }
-    false
+    let stopped = report.stopped.keys();
+    let mut histories = stopped.filter_map(|source| report.mappings.history_of(source));
+    histories.any(|history| mentions(query, &history.name))
 }
 
 /// Returns true if SQL text has all words of a name, in any case.

@@ -71,7 +71,7 @@ impl Filler {
                 };
                 self.convert_each(as_double, out.doubles(to, first, rows.len())?);
             }
-            (BlockColumn::Fields(fields), ColumnType::Timestamp) => {
+            (BlockColumn::Fields(fields), ColumnType::Timestamp | ColumnType::TimestampTz) => {
                 let timestamp = |row| text(&fields, row).and_then(time::plain_timestamp);
                 self.convert_each(timestamp, out.integers(to, first, rows.len())?);
             }

@@ -45,7 +45,7 @@ pub(crate) fn with_stopped(mirror: &Mirror, tables: Vec<LoadedTable>, version: V
                 Field::Null,
                 Field::text(format!(
                     "the table has stopped, and lacks later commits: {}",
-                    stopped.reason
+                    stopped.cause.with_values()
                 )),
             ])
         });
@@ -64,7 +64,7 @@ pub(crate) fn with_overdue_warning(rows: Rows, mirror: &Mirror, error: &Error) -
 }
 
 /// Adds a row without a table, for a warning about the whole mirror.
-pub(crate) fn with_warning(rows: Rows, warning: String) -> Rows {
+fn with_warning(rows: Rows, warning: String) -> Rows {
     let row = vec![Field::Null, Field::Null, Field::Null, Field::text(warning)];
     Box::new(rows.chain([Ok(row)]))
 }

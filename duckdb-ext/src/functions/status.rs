@@ -225,6 +225,9 @@ pub(crate) fn row(mirror: &Mirror) -> MirrorRow {
     let stopped_views = stopped_views
         .map(|view| format!("{}: {}", view.name, view.reason))
         .reduce(|all, view| all + "; " + &view);
+    let lake_stops = lake.as_ref().and_then(|(_, lake)| lake.stop_reasons());
+    let stopped_tables = report.stop_reasons().or(lake_stops);
+    let has_stops = stopped_tables.is_some() || stopped_views.is_some();
     let running_view = mirror
         .activity
         .get()
@@ -244,7 +247,10 @@ pub(crate) fn row(mirror: &Mirror) -> MirrorRow {
         source: Some(mirror.location.clone()),
         branch: Some(mirror.source.identity().branch),
         target: Some(mirror.target.display_name()),
-        state: reported_state(state),
+        state: match reported_state(state) {
+            ReportedState::Streaming if has_stops => ReportedState::Degraded,
+            state => state,
+        },
         committed_version: committed.ok().map(|version| version.0 as i64),
         applied_version: Some(report.applied.0 as i64),
         lag_transactions: Some(pending as i64),
@@ -258,7 +264,7 @@ pub(crate) fn row(mirror: &Mirror) -> MirrorRow {
         rounded_values: Some(report.rounded as i64),
         rejected_values: Some(report.rejected as i64),
         transform_errors: Some(report.failed as i64),
-        stopped_tables: report.stop_reasons(),
+        stopped_tables,
         stopped_views,
         running_view: running_view.map(|(view, time)| format!("{view}: {} ms", time.as_millis())),
         repaired_tables: Some(report.repaired as i64),

@@ -78,16 +78,6 @@ pub(crate) fn rows(sets: &[Arc<TenantSet>]) -> Rows {
     Box::new(rows.into_iter())
 }
 
-/// Returns a row that has only the set's name and a warning about all of its tenants.
-pub(crate) fn warning_row(set: &TenantSet, warning: String) -> Vec<Field> {
-    let field = |(column, _): &(&str, Kind)| match *column {
-        "tenant_set" => Field::text(set.name()),
-        "warnings" => Field::text(&warning),
-        _ => Field::Null,
-    };
-    COLUMNS.iter().map(field).collect()
-}
-
 fn row(
     set: &TenantSet,
     tenant: Option<&Tenant>,

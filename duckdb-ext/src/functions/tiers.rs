@@ -115,7 +115,8 @@ pub(crate) fn wait_for_both_tiers(mirror: &Mirror, timeout: Duration) -> Result<
     mirror.wait_while_advancing(head, timeout)?;
     match mirror.tiers() {
         Some((_, lake)) if lake.report().applied < head => flush_lake_tier(mirror, timeout),
-        _ => Ok(()),
+        Some((_, lake)) => maniac_mirror::restart_corrected(lake),
+        None => Ok(()),
     }
 }
 
@@ -126,6 +127,7 @@ fn flush_lake_tier(mirror: &Mirror, timeout: Duration) -> Result<()> {
     };
     let version = mirror.with_applier(|applier| Ok(applier.version()))?;
     lake.wait_while_advancing(version, timeout)?;
+    maniac_mirror::restart_corrected(lake)?;
     maniac_mirror::tiers::commit_definition(mirror)?;
     lake.with_pipeline(|pipeline| {
         pipeline.sync_tiers()?;

@@ -1,14 +1,15 @@
-//! Warns of times without a zone, or refuses them, if the caller's session is not in UTC.
+//! Refuses times without a zone if the caller's session is not in UTC.
 //!
 //! See docs/design/mirrors.md#time-zones.
-
-use std::sync::Arc;
 
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use maniac_duckdb_host::Args;
-use maniac_mirror::Mirror;
 use maniac_model::error::{Error, Result};
+use maniac_model::field::Field;
+use maniac_model::schema::{ColumnType, Selection};
+use maniac_model::source::{Source, Value};
+use maniac_model::sql::{Joined, Sql, literal, sql};
 use maniac_store::VersionRef;
 
 /// The names of UTC in the time zone database, each of which may also have the prefix `Etc/`.
@@ -36,21 +37,81 @@ fn local_zone(caller_zone: Option<&str>) -> Option<&str> {
     Some(zone)
 }
 
-/// Returns the warning of an attach if the caller is known not to be in UTC, and one of these
-/// mirrors has timestamps without a zone.
-pub(super) fn warning(args: &Args, mirrors: &[Arc<Mirror>]) -> Option<String> {
-    let zone = local_zone(args.time_zone.as_deref())?;
-    let column = mirrors
-        .iter()
-        .find_map(|mirror| mirror.report().timestamp_column)?;
-    // DuckDB's shell may show only the beginning of a long text, so the remedy comes first.
-    Some(format!(
-        "run SET TimeZone = 'UTC' on each connection and cursor. Timestamps such as {column} have \
-         no zone, so this session reads them as local times. If they are in UTC, as SQLite's own \
-         are, comparisons with now() are off by the offset of {zone}. If the application writes \
-         times of that zone, compare them with (now() AT TIME ZONE '{zone}'), because views and \
-         maniac_query_at may compute in UTC"
-    ))
+/// A call that attaches mirrors from a session which is known not to be in UTC.
+#[derive(Clone)]
+pub(crate) struct LocalCall {
+    zone: String,
+    /// The call as SQL, without its closing parenthesis.
+    start: Sql,
+}
+
+impl LocalCall {
+    /// Returns `None` unless the caller of `function` is known not to be in UTC.
+    pub(crate) fn of(function: &'static str, first: &str, args: &Args) -> Option<LocalCall> {
+        let zone = local_zone(args.time_zone.as_deref())?.to_owned();
+        let mut start = sql!("CALL {function}({}", literal(first));
+        for (name, value) in args.named() {
+            if name != "time_zone" {
+                start = sql!("{start}, {} := {}", Sql::unchecked(name), as_sql(value));
+            }
+        }
+        Some(LocalCall { zone, start })
+    }
+
+    /// Fails if a new mirror would have timestamps, which this session would read as local times.
+    pub(crate) fn refuse_timestamps(
+        &self,
+        source: &dyn Source,
+        selection: &Selection,
+    ) -> Result<()> {
+        for table in source.tables(source.head()?)? {
+            let timestamp = table.columns.iter().find(|column| {
+                ColumnType::of_declared(&column.declared).physical() == ColumnType::Timestamp
+            });
+            if let Some(column) = timestamp
+                && selection.has_table(&table.name, table.is_virtual)
+            {
+                return Err(self.refusal(&format!("{}.{}", table.name, column.name)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the error for a call without `time_zone`. `example` names such timestamps.
+    pub(crate) fn refusal(&self, example: &str) -> Error {
+        let LocalCall { zone, start } = self;
+        Error::input(format!(
+            "timestamps have no zone in SQLite ({example}), and this session would read them as times \
+             of {zone}. If they are in UTC, as SQLite's own are, run: {start}, time_zone := 'UTC'); To \
+             keep them without a zone, give time_zone := 'none'"
+        ))
+    }
+}
+
+/// Writes the value of an argument as SQL.
+fn as_sql(field: &Field) -> Sql {
+    let member = |(name, value): &(String, Value)| match value {
+        Value::Text(text) => sql!(
+            "{}: {}",
+            literal(name),
+            literal(&String::from_utf8_lossy(text))
+        ),
+        Value::Integer(number) => sql!("{}: {number}", literal(name)),
+        _ => Sql::new("NULL"),
+    };
+    match field {
+        Field::Null => Sql::new("NULL"),
+        Field::Text(text) => literal(text),
+        Field::Integer(number) => sql!("{number}"),
+        Field::Double(number) => Sql::unchecked(number.to_string()),
+        Field::Boolean(is_on) => sql!("{is_on}"),
+        Field::Texts(texts) => sql!("[{}]", texts.iter().map(|text| literal(text)).joined(", ")),
+        // An argument of any type gives NULL as its only member, which has no name.
+        Field::Values(members) if members.iter().all(|(name, _)| name.is_empty()) => {
+            Sql::new("NULL")
+        }
+        Field::Values(members) => sql!("{{{}}}", members.iter().map(member).joined(", ")),
+    }
 }
 
 /// Returns a named argument that is a version, a time or a tag, or `None` if it is omitted or NULL.
@@ -75,7 +136,6 @@ pub(super) fn refuse_ambiguous_time(
     if let Some(zone) = local_zone(caller_zone)
         && let Some(time) = time_without_zone(text)
     {
-        // The remedy names the zone, because the attach advises setting the session to UTC.
         return Err(Error::input(format!(
             "{name} is a time without a zone, and this session's zone is {zone}: write \
              TIMESTAMPTZ '{time} {zone}' for local time, or '{time}Z' for UTC"

@@ -55,6 +55,10 @@ pub fn relation_of(
     let mut values = Vec::new();
     let mut list = Vec::new();
     for (index, (column, affinity)) in table.columns.iter().zip(affinities).enumerate() {
+        let column = &MirrorColumn {
+            column_type: column.column_type.without_zone(),
+            ..column.clone()
+        };
         let value = sqlite_value(column, affinity, |is_ambiguous| facts(index, is_ambiguous))?;
         list.push(sql!("{} AS c{index}", value.sql));
         values.push(Value {
@@ -73,9 +77,27 @@ pub fn relation_of(
         add_rowid_names(&mut columns, &rowid);
     }
     Ok(Relation::new(
-        sql!("(SELECT {} FROM {name})", list.iter().joined(", ")),
+        sql!(
+            "(SELECT {} FROM {})",
+            list.iter().joined(", "),
+            without_zones(name, table)
+        ),
         columns,
     ))
+}
+
+/// Returns a FROM item for the table in which instants are plain timestamps in UTC, so that no
+/// expression depends on the reader's zone.
+fn without_zones(name: &Sql, table: &MirrorTable) -> Sql {
+    let columns = table.columns.iter();
+    let replaced = columns
+        .filter(|column| column.column_type.physical() == ColumnType::TimestampTz)
+        .map(|column| sql!("make_timestamp(epoch_us({0})) AS {0}", ident(&column.name)))
+        .joined(", ");
+    if replaced.is_empty() {
+        return name.clone();
+    }
+    sql!("(SELECT * REPLACE ({replaced}) FROM {name})")
 }
 
 /// Returns the value that a column of the mirror has in SQLite. `facts` gets whether the types

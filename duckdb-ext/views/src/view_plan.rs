@@ -36,7 +36,7 @@ pub struct ViewPlan {
     /// True if each read evaluates the current time. Such a view has no delta for other views.
     pub reads_clock: bool,
     /// True if a refresh must replace all rows, because a difference would lose their order, or
-    /// miss a change between texts that are equal under a collation.
+    /// miss a change between texts that are equal under a collation, or between equal intervals.
     pub replaces_all: bool,
 }
 
@@ -360,7 +360,7 @@ fn replaces_all(
     let has_text = columns
         .iter()
         .any(|column| column.data_type.contains("VARCHAR"));
-    is_ordered || (may_collate && has_text)
+    is_ordered || (may_collate && has_text) || columns.iter().any(Column::has_intervals)
 }
 
 /// Refuses duplicate column names, and the name `rowid`, by which maintenance deletes stored rows.

@@ -344,7 +344,7 @@ impl SourceTable {
                         (_, None) if *is_key => Err(format!(
                             "{cell:?} of the key's column {name} does not fit {mirror}"
                         )),
-                        (_, None) if !terms.rejects && !is_blank_among_numbers(cell, mirror) => {
+                        (_, None) if !terms.rejects && !is_rejected_blank(cell, mirror) => {
                             Err(format!("{cell:?} should have widened {name} from {mirror}"))
                         }
                         (_, None) => {
@@ -369,11 +369,12 @@ impl SourceTable {
 }
 
 /// Returns true for the one value that is rejected although the policy is to widen.
-fn is_blank_among_numbers(cell: &Cell, mirror_type: &str) -> bool {
+fn is_rejected_blank(cell: &Cell, mirror_type: &str) -> bool {
     let is_number = ["BOOLEAN", "BIGINT", "HUGEINT", "DOUBLE", "DECIMAL"]
         .iter()
         .any(|number| mirror_type.starts_with(number));
-    is_number && cell.class() == "text" && cell.as_text().is_empty()
+    let is_time = mirror_type == "DATE" || mirror_type.starts_with("TIME");
+    (is_number || is_time) && cell.class() == "text" && cell.as_text().is_empty()
 }
 
 /// Compares rows as multisets, because neither side promises an order, and rows may be equal.

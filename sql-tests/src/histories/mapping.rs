@@ -409,6 +409,7 @@ impl Mapping {
         rows: &str,
         schema: &str,
         has_rejects: bool,
+        prefix: &str,
     ) -> Option<String> {
         let (names, expected) = self.query(columns, rows)?;
         let rejects = if has_rejects {
@@ -417,7 +418,9 @@ impl Mapping {
         } else {
             "0".to_owned()
         };
-        let there = format!("{schema}.{}", quote(self.shown_as(table)));
+        // A stopped table has its rows under its name with a prefix.
+        let name = format!("{prefix}{}", self.shown_as(table));
+        let there = format!("{schema}.{}", quote(&name));
         let condition = self.where_true();
         let fails = |expression: &Expression| format!("TRY(({}) IS NULL) IS NULL", expression.text);
         let computed = self

@@ -44,7 +44,8 @@ FACTORS = {
     "mirror.database": [None, "second"],
     "mirror.tables": [None, ["by_*", "clock"]],
     "mirror.exclude_tables": [None, ["ignored"]],
-    "mirror.on_mismatch": [None, "null", "error", "round"],
+    "mirror.on_mismatch": [None, "null", "error", "round", "widen"],
+    "mirror.time_zone": [None, "UTC"],
     "mirror.routing": [None, True],
     "ingestion.mode": [None, "streaming"],
     "ingestion.batch_size": [None, 2],
@@ -99,6 +100,7 @@ SAMPLE = [
         "catalog": "sqlite",
         "data_path": "file",
         "mapping_given": "by maniac_map",
+        "mirror.time_zone": "UTC",
         "schema_change": "retype",
         "mapping.partition_by": ["region"],
         "mapping.sort_by": ["region DESC", "amount"],
@@ -160,6 +162,7 @@ class Application:
     """The source. Each commit changes all of `TABLES` alike, and advances the table `clock`."""
 
     def __init__(self, levels):
+        self.has_instants = levels.get("mirror.time_zone") == "UTC"
         self.rng = random.Random(1)
         self.numbers = []
         self.next_number = 1
@@ -260,6 +263,8 @@ class Application:
         names = [name for name in names if name not in mapping.get("exclude_columns", [])]
         expressions = {mapping.get("rename", {}).get(name, name): name for name in names + key}
         expressions |= mapping.get("computed", {})
+        if self.has_instants:
+            expressions["created"] = "created || '+00'"
 
         columns = sorted(expressions)
         selected = ", ".join(expressions[column] for column in columns)
@@ -402,7 +407,8 @@ class Life:
             options[option] = dict.fromkeys(names, options[option])
 
         if "base_mirror" in options:
-            shared = ("keyfile", "allow_plaintext", "admit", "lake", "database", "on_mismatch")
+            shared = ("keyfile", "allow_plaintext", "admit", "lake", "database")
+            shared += ("on_mismatch", "time_zone")
             base = {name: options[name] for name in shared if name in options}
             base["config"] = "base.toml" if is_mapped else "plain.toml"
             self.duck(f"CALL maniac_attach('shop.maniac', schema := 'base'{arguments(base)})")

@@ -203,6 +203,7 @@ def columns_keep_their_identity():
     mirror = Mirror(
         "columns",
         f"CREATE TABLE t(id INTEGER PRIMARY KEY, a INT, b INT, c INT); INSERT INTO t SELECT i, i, -i, 7 FROM {numbers(300)}",
+        "iceberg := true, on_mismatch := 'widen'",
     )
 
     mirror.db.execute("ALTER TABLE t RENAME a TO z")
@@ -219,6 +220,21 @@ def columns_keep_their_identity():
     after = mirror.check(expected="SELECT id, CAST(a AS TEXT), c FROM t")
     assert after.metadata.table_uuid == before.metadata.table_uuid
     assert_snapshots(after, "t", "columns")
+
+
+@rule
+def a_stopped_table_is_not_served():
+    mirror = Mirror("stops", "CREATE TABLE t(id INTEGER PRIMARY KEY, n INT)")
+    mirror.db.execute("INSERT INTO t VALUES (1, 9), (2, 100); CREATE TABLE other(n INT)")
+    mirror.check()
+
+    mirror.db.execute("INSERT INTO t VALUES (3, 'n/a')")
+    refused(run, "CALL maniac_wait('stops')", "cannot take the row")
+    run("CALL maniac_maintain('stops')")
+    assert pyiceberg.catalog.list_tables("stops") == [("stops", "other")]
+
+    mirror.db.execute("UPDATE t SET n = 3 WHERE id = 3")
+    mirror.check()
 
 
 @rule

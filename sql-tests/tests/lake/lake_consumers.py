@@ -12,7 +12,7 @@ from lake_catalog import DuckDB, eventually, open_store, refused
 from lake_consumer import Consumer
 from repairs import assert_repaired
 
-ATTACH = "CALL maniac_attach('{}/shop.maniac', lake := 'lake', maintenance_interval := 0{})"
+ATTACH = "CALL maniac_attach('{}/shop.maniac', lake := 'lake', maintenance_interval := 0, on_mismatch := 'widen'{})"
 WAIT = "CALL maniac_wait('shop')"
 EXPIRE_ALL = """CALL ducklake_expire_snapshots('lake', older_than => now());
     CALL ducklake_cleanup_old_files('lake', cleanup_all => true)"""

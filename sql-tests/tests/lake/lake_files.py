@@ -9,7 +9,7 @@ from lake_catalog import TOOLS, DuckDB, open_store
 from repairs import assert_repaired
 
 SERIES = "WITH s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s LIMIT {})"
-ATTACH = "CALL maniac_attach('shop.maniac', lake := 'lake', maintenance_interval := 0{})"
+ATTACH = "CALL maniac_attach('shop.maniac', lake := 'lake', maintenance_interval := 0, on_mismatch := 'widen'{})"
 WAIT = "CALL maniac_wait('shop')"
 MAINTAIN = "CALL maniac_maintain('shop')"
 METADATA = "__ducklake_metadata_lake"

@@ -22,7 +22,7 @@ from repairs import assert_repaired
 
 SEED = int(os.environ.get("MANIAC_SEED", 1))
 STEPS = int(os.environ.get("MANIAC_STEPS", 15))
-ATTACH = "CALL maniac_attach('shop.maniac', lake := 'lake', maintenance_interval := 0{})"
+ATTACH = "CALL maniac_attach('shop.maniac', lake := 'lake', maintenance_interval := 0, on_mismatch := 'widen'{})"
 WAIT = "CALL maniac_wait('shop')"
 MAINTAIN = "CALL maniac_maintain('shop')"
 NEWEST = "SELECT id::BIGINT FROM lake.current_snapshot()"

@@ -213,7 +213,7 @@ impl Case {
             ""
         };
         let sql = format!(
-            "CALL maniac_attach('shop.maniac', branch := '{branch}', schema := '{schema}'{over}{mode}{lake})"
+            "CALL maniac_attach('shop.maniac', branch := '{branch}', schema := '{schema}', on_mismatch := 'widen'{over}{mode}{lake})"
         );
 
         if self.dice.chance(10) {

@@ -70,7 +70,7 @@ fn run(seed: u64, steps: u64) {
     ];
     for (name, _, options) in mirrors {
         duckdb.text(&format!(
-            "CALL maniac_attach('shop.maniac', schema := '{name}'{options})"
+            "CALL maniac_attach('shop.maniac', schema := '{name}', on_mismatch := 'widen'{options})"
         ));
         for (table, mapping) in TABLES.iter().zip(mappings) {
             duckdb.text(&format!(

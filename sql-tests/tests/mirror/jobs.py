@@ -368,7 +368,7 @@ def smoke_tenants_refuse_a_stopped_table():
     error = job("CALL maniac_attach_all('shops')", code=1)
     assert "acme: a table has stopped" in error and "wait := false" in error, error
     resume = "CALL maniac_attach_all('shops', wait := false)"
-    assert "tenant acme" in job(f"{resume}; FROM shops.t", code=1)
+    assert "shops__acme: a table has stopped" in job(f"{resume}; FROM shops.t", code=1)
     assert job(f"{resume}; SELECT count(*) FROM shops.t WHERE tenant <> 'acme'") == "1"
     assert job(f"{resume}; SELECT count(*) FROM shops.notes") == "1"
     repaired = f"{resume}; CALL maniac_map('shops__acme', 't'); CALL maniac_attach_all('shops')"
@@ -402,9 +402,10 @@ def smoke_a_query_refuses_only_a_stopped_table():
         )
         app.executescript("ALTER TABLE t DROP v; INSERT INTO notes VALUES (1)")
         for sql in "FROM t", "FROM ids":
-            assert "a table has stopped" in query("app.db", sql, code=1)
+            assert "has stopped" in query("app.db", sql, code=1)
         assert query("app.db", "SELECT count(*) FROM notes") == "1"
-        assert query("app.db", "SELECT count(*) FROM t", "--no-wait") == "1"
+        assert "has stopped" in query("app.db", "SELECT count(*) FROM t", "--no-wait", code=1)
+        assert query("app.db", "SELECT count(*) FROM _maniac_stopped_t") == "1"
 
 
 @case

@@ -2,7 +2,8 @@
 //! and rows that enter, leave and come back. At each version that is read, a mapped table is what
 //! the same query gives over SQLite's rows of that version, `EXCEPT ALL` both ways, natively and in
 //! a lake, through other mappings, evolutions, changes of the schema, pauses and kills. A table
-//! whose mapping no longer fits shows what it had before, until it fits again.
+//! whose mapping no longer fits keeps what it had before under another name, until it fits again.
+//! The policy is `widen`, under which a failing expression yields NULL. See stops.py for the default.
 //!
 //! `MANIAC_SEED` sets the first case, `MANIAC_CASES` how many there are, `MANIAC_STEPS` how long
 //! each is.
@@ -71,11 +72,11 @@ impl Case {
             reader: session(Kind::Sqlite),
             duckdb: session(Kind::Duckdb),
             attach: [
-                "CALL maniac_attach('shop.maniac', batch_interval := '20 ms', admit := ['*'])"
+                "CALL maniac_attach('shop.maniac', batch_interval := '20 ms', admit := ['*'], on_mismatch := 'widen')"
                     .to_string(),
                 format!(
                     "{lake}; CALL maniac_attach('shop.maniac', schema := 'laked', lake := 'lake', mode := 'streaming', \
-                     admit := ['*'])"
+                     admit := ['*'], on_mismatch := 'widen')"
                 ),
             ],
             mappings: BTreeMap::new(),
@@ -123,13 +124,22 @@ impl Case {
             let reported = self.check(mirror, head);
             assert!(reported == head || mirror > 0);
         }
-        let status = self.duck("SELECT state, errors, repaired_tables FROM maniac_status()");
-        let healthy = [
-            Value::Text("Streaming".into()),
-            Value::Integer("0".into()),
-            Value::Integer("0".into()),
-        ];
-        assert!(status.iter().all(|row| *row == healthy), "{status:?}");
+        for (mirror, (name, _)) in MIRRORS.iter().enumerate() {
+            let state = if self.has_stopped_table(mirror) {
+                "Degraded"
+            } else {
+                "Streaming"
+            };
+            let expected = [
+                Value::Text(state.into()),
+                Value::Integer("0".into()),
+                Value::Integer("0".into()),
+            ];
+            let status = format!(
+                "SELECT state, errors, repaired_tables FROM maniac_status(mirror := '{name}')"
+            );
+            assert_eq!(self.duck(&status), [expected]);
+        }
 
         for session in [&mut self.duckdb, &mut self.reader, &mut self.writer] {
             session.exit().unwrap();
@@ -426,8 +436,9 @@ impl Case {
             let mut at = version;
             let differences = loop {
                 let columns = self.columns_at(table, at);
-                match mapping.differences(table, &columns, &rows_at(table, at), schema, has_rejects)
-                {
+                let prefix = if at < version { "_maniac_stopped_" } else { "" };
+                let rows = rows_at(table, at);
+                match mapping.differences(table, &columns, &rows, schema, has_rejects, prefix) {
                     Some(differences) => break differences,
                     None => at = self.altered(at) - 1,
                 }

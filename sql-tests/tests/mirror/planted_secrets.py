@@ -180,7 +180,13 @@ class Mirror:
         found = [self.said, self.run("FROM maniac_status()")]
         tables = self.run("""SELECT format('"{}"."{}"."{}"', table_catalog, table_schema, table_name)
             FROM information_schema.tables WHERE table_catalog IN ('olap', 'lake')""")
-        found += [self.run(f"FROM {table}") for (table,) in tables]
+        for (table,) in tables:
+            try:
+                found.append(self.run(f"FROM {table}"))
+            except SqlError as error:
+                assert "has stopped" in str(error), error
+                found.append(str(error))
+        found.append(self.run("SELECT sql FROM duckdb_views() WHERE NOT internal"))
         found += [
             self.run(f"FROM '{path}'")
             for path in glob.glob("files/*/*/**/*.parquet", recursive=True)

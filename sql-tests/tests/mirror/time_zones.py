@@ -42,11 +42,6 @@ def open_duckdb(machine_zone):
     return db
 
 
-def warnings(session, call):
-    rows = session.execute(f"SELECT warnings FROM {call} WHERE warnings NOT NULL").fetchall()
-    return [warning for (warning,) in rows]
-
-
 def error_of(session, query):
     import duckdb
 
@@ -61,36 +56,40 @@ def count_orders(session, query):
     return session.execute(f"SELECT coalesce(sum(orders), 0) FROM ({query})").fetchone()[0]
 
 
+def advised_call(session, call):
+    """Returns the call that the refusal of `call` shows."""
+    return re.search("run: (.*); To keep", error_of(session, call), re.DOTALL)[1]
+
+
 def follow_the_advice():
     create_shop()
+    shop = connect("shop.maniac?vfs=maniac")
+    shop.execute("CREATE VIEW seen AS SELECT *, date(created_at) AS day FROM orders_facts")
+    days = shop.execute("SELECT day, count(*) FROM seen GROUP BY 1 ORDER BY 1").fetchall()
+    shop.close()
     query = documented_query()
-    converted = query.replace("now()", "(now() AT TIME ZONE 'UTC')")
-    attach = "maniac_attach('shop.maniac')"
-    # The machine is in a fourth zone, so only the caller's own setting gives the right warnings.
     db = open_duckdb("Asia/Tokyo")
-    (warning,) = warnings(db, attach)
-    assert "the offset of Asia/Tokyo" in warning, warning
+    call = (
+        "CALL maniac_attach('shop.maniac', tables := ['*', 'it''s*'], batch_interval := '1 second')"
+    )
 
-    unadvised = {}
+    db.execute(advised_call(db, call))
+
+    assert db.execute("SELECT config LIKE '%1 s%' FROM maniac_config('shop')").fetchone()[0]
+    view = "SELECT created_at, total_amount FROM orders_facts"
+    db.execute(f"CALL maniac_view('shop', 'copied', '{view}')")
     for zone in ZONES:
         session = db.cursor()
         session.execute(f"SET SESSION TimeZone = '{zone}'")
-        unadvised[zone] = count_orders(session, query)
-        assert count_orders(session, converted) == ORDERS_PER_HOUR, zone
-
+        for table in "orders_facts", "seen", "copied":
+            reader = query.replace("orders_facts", table)
+            assert count_orders(session, reader) == ORDERS_PER_HOUR, (zone, table)
+        by_day = "SELECT day::VARCHAR, count(*) FROM shop.seen GROUP BY 1 ORDER BY 1"
+        assert session.execute(by_day).fetchall() == days, zone
         if zone != "UTC":
-            (warning,) = warnings(session, attach)
-            assert all(part in warning for part in ("orders_facts.created_at", zone, "now()"))
             # A scalar function gets the zone from other functions of the C API than the attach.
             lookup = "SELECT maniac_at('shop', '2001-01-01')"
             assert f"this session's zone is {zone}" in error_of(session, lookup)
-            session.execute(re.match("run (.*?) on each", warning)[1])
-        assert count_orders(session, query) == ORDERS_PER_HOUR, zone
-        assert warnings(session, attach) == [], zone
-
-    assert unadvised["UTC"] == ORDERS_PER_HOUR
-    assert unadvised["Europe/Berlin"] == 0
-    assert unadvised["America/New_York"] >= 4 * ORDERS_PER_HOUR
     db.execute("CALL maniac_detach('shop')")
 
 
@@ -110,34 +109,69 @@ def the_advice_corrects_the_last_hour_in_duckdb_2():
 
 
 @case(duckdb="host")
-def each_attach_warns_once_and_only_of_timestamps():
+def smoke_only_a_new_mirror_with_timestamps_needs_a_zone():
     create_shop()
     db = open_duckdb("Europe/Berlin")
-    notes = "maniac_attach('shop.maniac', schema := 'notes', tables := ['notes'])"
-    attaches = [
-        "maniac_attach('shop.maniac', schema := 'shop', wait := false)",
-        "maniac_resync('shop')",
-        "maniac_attach_all('*.maniac', schema := 'shops')",
-    ]
 
-    assert warnings(db, notes) == []
-    for attach in attaches:
-        (warning,) = warnings(db, attach)
-        assert "SET TimeZone = 'UTC'" in warning, attach
-    assert warnings(db, "maniac_status()") == []
+    def type_of(table, column="created_at"):
+        return db.execute(f"SELECT typeof({column}) FROM {table}").fetchone()[0]
 
-    # A mapping decides which columns the reader gets.
-    db.execute("CALL maniac_map('shop', 'orders_facts', exclude_columns := ['created_at'])")
-    assert warnings(db, attaches[0]) == []
+    db.execute("CALL maniac_attach('shop.maniac', schema := 'notes', tables := ['notes'])")
+    attach = "CALL maniac_attach('shop.maniac', schema := 'shop'{})".format
+    assert "(orders_facts.created_at)" in error_of(db, attach(""))
+    db.execute(advised_call(db, "CALL maniac_attach_all('*.maniac', schema := 'shops')"))
+    assert type_of("shops__shop.orders_facts") == "TIMESTAMP WITH TIME ZONE"
 
+    # A stored mirror keeps its types, until a resync gives it others.
     db.execute("SET TimeZone = 'Etc/UTC'")
-    assert warnings(db, attaches[2]) == []
+    db.execute(attach(""))
+    db.execute("CALL maniac_detach('shop'); SET TimeZone = 'Europe/Berlin'")
+    db.execute(attach(""))
+    assert type_of("shop.orders_facts") == "TIMESTAMP"
+    db.execute("CALL maniac_detach('shop')")
+    assert "add resync := true" in error_of(db, attach(", time_zone := 'UTC'"))
+    db.execute(attach(", time_zone := 'UTC', resync := true"))
+
+    # The zone also holds for histories, added columns, and dates that become timestamps.
+    db.execute("CALL maniac_map('shop', 'orders_facts', history_table := 'past')")
+    shop = connect("shop.maniac?vfs=maniac")
+    shop.execute("ALTER TABLE notes ADD due DATETIME DEFAULT '2026-01-01 12:00:00'")
+    shop.execute("INSERT INTO notes(written) VALUES ('2026-01-01 12:00:00')")
+    shop.close()
+    db.execute("CALL maniac_wait('shop')")
+    assert type_of("shop.past", "valid_from") == "TIMESTAMP WITH TIME ZONE"
+    noon = "2026-01-01 13:00:00+01"
+    assert db.execute("SELECT written::TEXT, due::TEXT FROM shop.notes").fetchone() == (noon, noon)
     for name in "notes", "shop", "shops":
         db.execute(f"CALL maniac_detach('{name}')")
 
 
 @case(duckdb="host")
-def smoke_the_advice_for_local_times_holds_in_views_and_in_the_past():
+def smoke_the_last_hour_opens_only_the_newest_files_of_a_lake():
+    shop = connect("shop.maniac?vfs=maniac")
+    shop.execute("CREATE TABLE orders_facts(created_at DATETIME, total_amount REAL)")
+    shop.execute("""WITH ages(n) AS (SELECT 0 UNION ALL SELECT n + 6 FROM ages WHERE n < 24 * 20)
+        INSERT INTO orders_facts SELECT datetime('now', -n || ' hours'), 20 FROM ages""")
+    days = shop.execute("SELECT count(DISTINCT date(created_at)) FROM orders_facts").fetchone()[0]
+    shop.close()
+    db = open_duckdb("Pacific/Auckland")
+    db.execute(f"LOAD '{TOOLS}/ducklake.duckdb_extension'; ATTACH 'ducklake:lake.ducklake' AS lake")
+    db.execute("CALL maniac_attach('shop.maniac', lake := 'lake', time_zone := 'UTC')")
+    partitions = ["year(created_at)", "month(created_at)", "day(created_at)"]
+    db.execute(f"CALL maniac_map('shop', 'orders_facts', partition_by := {partitions})")
+    db.execute("CALL maniac_detach('shop'); USE lake")
+
+    # Each file has one whole day of UTC.
+    day = "epoch_ms(created_at) // 86400000"
+    files = f"SELECT count(DISTINCT filename), count(DISTINCT (filename, {day}))"
+    assert db.execute(f"{files} FROM shop.orders_facts").fetchone() == (days, days)
+    assert count_orders(db, documented_query()) == 1
+    plan = db.execute(f"EXPLAIN ANALYZE {documented_query()}").fetchone()[1]
+    assert re.search(r"Total Files Read: *1\b", plan), plan
+
+
+@case(duckdb="host")
+def smoke_a_mapping_of_local_times_holds_in_views_and_in_the_past():
     create_shop()
     shop = connect("shop.maniac?vfs=maniac")
     # Tokyo has no summer time, so its clocks are always nine hours ahead.
@@ -145,11 +179,10 @@ def smoke_the_advice_for_local_times_holds_in_views_and_in_the_past():
     shop.execute("SELECT maniac_tag('local')")
     shop.close()
     db = open_duckdb("Asia/Tokyo")
-    (warning,) = warnings(db, "maniac_attach('shop.maniac')")
-    clock = re.search(r"compare them with (\(.*?'\))", warning)[1]
-    query = (
-        f"SELECT count(*) AS orders FROM orders_facts WHERE created_at > {clock} - INTERVAL 1 HOUR"
-    )
+    db.execute("CALL maniac_attach('shop.maniac', time_zone := 'none')")
+    instant = "{created_at: $$timezone('Asia/Tokyo', created_at)$$}"
+    db.execute(f"CALL maniac_map('shop', 'orders_facts', computed := {instant})")
+    query = "SELECT count(*) AS orders FROM orders_facts WHERE created_at > now() - INTERVAL 1 HOUR"
 
     db.execute(f"CALL maniac_view('shop', 'live', $${query}$$)")
     db.execute(f"CALL maniac_view('shop', 'stored', $${query}$$, refresh := '1 minute')")
@@ -168,7 +201,7 @@ def smoke_a_time_without_a_zone_selects_a_version_only_in_utc():
     db = open_duckdb("Asia/Tokyo")
     db.execute(f"LOAD '{TOOLS}/ducklake.duckdb_extension'")
     db.execute("ATTACH 'ducklake:lake.ducklake' AS lake")
-    db.execute("CALL maniac_attach('shop.maniac', lake := 'lake')")
+    db.execute("CALL maniac_attach('shop.maniac', lake := 'lake', time_zone := 'UTC')")
     local_time, utc_time = db.execute(
         "SELECT localtimestamp::VARCHAR, (now() AT TIME ZONE 'UTC')::VARCHAR"
     ).fetchone()
@@ -214,7 +247,7 @@ def smoke_a_time_without_a_zone_selects_a_version_only_in_utc():
         assert count_rows(call, as_utc) == orders
         assert count_rows(call, "'0 seconds ago'") == 0
 
-    # The remedies keep their meaning if the user also follows the advice of the attach.
+    # The remedies keep their meaning in a session in UTC.
     db.execute("SET TimeZone = 'UTC'")
     for call in scan, snapshot:
         for at in as_local, as_utc, f"'{utc_time}'":
@@ -232,6 +265,9 @@ def the_command_queries_in_utc():
     printed = maniac("query", "shop.maniac", f"SELECT sum(orders) FROM ({query})", "--csv")
 
     assert printed.splitlines()[-1] == str(ORDERS_PER_HOUR), printed
+    kind = "SELECT DISTINCT typeof(created_at) FROM orders_facts"
+    printed = maniac("query", "shop.maniac", kind, "--csv", "--time-zone", "UTC")
+    assert printed.splitlines()[-1] == "TIMESTAMP WITH TIME ZONE", printed
 
 
 run_case(globals())

@@ -2,13 +2,21 @@
 repairs."""
 
 from cases import case, run_case
-from view_oracle import Oracle
+from view_oracle import Oracle, duckdb
 
 TABLES = """CREATE TABLE t(id INTEGER PRIMARY KEY, k INT, x INT); CREATE TABLE u(id INTEGER PRIMARY KEY, k INT);
     INSERT INTO t VALUES (1, 1, 5), (2, 1, 7), (3, 2, 1); INSERT INTO u VALUES (1, 1), (2, 2), (3, 0)"""
 TOP = "SELECT k, sum(x) AS s FROM t WHERE k IN (SELECT k FROM u) GROUP BY k ORDER BY s DESC, k LIMIT {}"
 LATE = {"periodic": "refresh := '1 hour'", "later": "deferred := true, refresh := '1 hour'"}
 HIDDEN = "SELECT table_name FROM information_schema.tables WHERE table_schema = 'db' AND table_name LIKE '_maniac_step%'"
+
+
+def fails_for_a_view(call, argument):
+    try:
+        call(argument)
+    except duckdb.Error as error:
+        return "a view has stopped" in str(error)
+    return False
 
 
 def live_through_events(lake):
@@ -67,12 +75,16 @@ def live_through_events(lake):
     check("a widened column")
 
     # The views that name a missing column are unavailable until it returns.
-    oracle.change("ALTER TABLE t RENAME x TO y")
+    oracle.source.execute("ALTER TABLE t RENAME x TO y")
+    assert fails_for_a_view(run, "CALL maniac_wait('db')")
     assert run("SELECT view FROM maniac_views() WHERE available ORDER BY 1") == [
         ("latest",),
         ("totals",),
     ]
-    restart()
+    run("CALL maniac_detach('db')")
+    oracle.mirror.close()
+    assert fails_for_a_view(oracle.attach, lake)
+    run(f"USE {'lake' if lake else 'olap'}.db")
     oracle.change("ALTER TABLE t RENAME y TO x")
     check("a column that has returned")
 

@@ -27,19 +27,43 @@ const BLOCK_BYTES: u32 = 64 << 10;
 /// The variable with which DuckDB's extension omits the comparison of an attach.
 const COMPARE_AT_ATTACH: &str = "MANIAC_COMPARE_AT_ATTACH";
 
-/// What to do with a cache that another client may have changed.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum IfChanged {
-    /// Load it again. A comparison would miss the client's own tables, views and macros, which can
-    /// hide those that a query means.
-    Rebuild,
-    /// Attach it as it is, so that a verification can report the differences.
-    Keep,
+/// The options of a cached mirror that a query can choose.
+#[derive(Clone, Copy)]
+pub(crate) struct Options<'o> {
+    pub time_zone: Option<&'o str>,
+    pub on_mismatch: Option<&'o str>,
+}
+
+/// What a cache is opened for.
+#[derive(Clone, Copy)]
+enum Purpose<'p> {
+    /// A cache that another client may have changed is loaded again. A comparison would miss the
+    /// client's own tables, views and macros, which can hide those that a query means.
+    Query(Options<'p>),
+    /// The cache is attached as it is, so that the verification can report the differences.
+    Verification,
+}
+
+impl Purpose<'_> {
+    /// Returns the start of the database's name. Each choice of options has a cache of its own.
+    fn prefix(self) -> String {
+        let mut parts = vec![PREFIX];
+        if let Purpose::Query(options) = self {
+            parts.extend(options.time_zone);
+            parts.extend(options.on_mismatch);
+        }
+        parts.join("_")
+    }
 }
 
 /// Starts the mirror of a branch for a query, after any other command has finished with it.
-pub(crate) fn open(context: &Context, store: &Path, branch: &str) -> Result<Mirror> {
-    start(context, store, branch, IfChanged::Rebuild)
+pub(crate) fn open(
+    context: &Context,
+    store: &Path,
+    branch: &str,
+    options: Options<'_>,
+) -> Result<Mirror> {
+    start(context, store, branch, Purpose::Query(options))
 }
 
 /// Starts the mirrors that earlier queries have left for a file or store.
@@ -53,7 +77,7 @@ pub(crate) fn existing(context: &Context, path: &Path) -> Result<Vec<Mirror>> {
     branches.retain(|name| directory.join(database_name(PREFIX, name)).exists());
     branches
         .iter()
-        .map(|name| start(context, store.path(), name, IfChanged::Keep))
+        .map(|name| start(context, store.path(), name, Purpose::Verification))
         .collect()
 }
 
@@ -110,7 +134,7 @@ fn list_directory(directory: &Path) -> Result<Vec<PathBuf>> {
 }
 
 /// Starts the mirror of a branch, after any other command has finished with it.
-fn start(context: &Context, store: &Path, branch: &str, if_changed: IfChanged) -> Result<Mirror> {
+fn start(context: &Context, store: &Path, branch: &str, purpose: Purpose<'_>) -> Result<Mirror> {
     // A failed attach discards the database. These failures must not, so check for them first.
     find_program()?;
     if !is_url(utf8(store)?) {
@@ -119,10 +143,10 @@ fn start(context: &Context, store: &Path, branch: &str, if_changed: IfChanged) -
 
     let store = resolved(store);
     // Without a cache, the mirror is built in memory.
-    let mut cache = lock_cache(&store, branch)?;
+    let mut cache = lock_cache(&store, &database_name(&purpose.prefix(), branch))?;
     if let Some(cache) = &mut cache
         && !cache.is_trusted
-        && if_changed == IfChanged::Rebuild
+        && matches!(purpose, Purpose::Query(_))
     {
         cache.clear()?;
     }
@@ -138,13 +162,13 @@ fn start(context: &Context, store: &Path, branch: &str, if_changed: IfChanged) -
     };
 
     let is_existing = cache.as_ref().is_some_and(|cache| cache.database.exists());
-    let duckdb = match (attach(cache.as_ref(), &label), &mut cache) {
+    let duckdb = match (attach(cache.as_ref(), &label, purpose), &mut cache) {
         // The store may have been restored, or the file may be corrupt or of a newer DuckDB. Start
         // again with a new file.
         (Err(_), Some(cache)) if is_existing => {
             signals::check()?;
             cache.clear()?;
-            attach(Some(cache), &label)?
+            attach(Some(cache), &label, purpose)?
         }
         (outcome, _) => outcome?,
     };
@@ -156,8 +180,8 @@ fn start(context: &Context, store: &Path, branch: &str, if_changed: IfChanged) -
     })
 }
 
-/// Starts DuckDB, attaches the mirror, and waits until it has the store's head.
-fn attach(cache: Option<&Cache>, label: &Label) -> Result<DuckDb> {
+/// Starts DuckDB, and attaches the mirror. For a verification, it waits for the store's head.
+fn attach(cache: Option<&Cache>, label: &Label, purpose: Purpose<'_>) -> Result<DuckDb> {
     let database = cache.map(|cache| cache.database.as_path());
     let duckdb = DuckDb::start(database, Some(BLOCK_BYTES), |command| {
         // A trusted cache needs no comparison with the store.
@@ -167,14 +191,24 @@ fn attach(cache: Option<&Cache>, label: &Label) -> Result<DuckDb> {
     })?;
 
     let keyfile = label.keyfile.as_deref().map(utf8).transpose()?;
-    // A failed attach discards the cache, so the caller proves that the store is current.
-    let options = json!({
+    let mut options = json!({
         "schema": label.name,
         "branch": label.branch,
         "keyfile": keyfile,
-        "timeout": "1 day",
-        "allow_stale": true,
     });
+    // A failed attach discards the cache, so the caller proves that the store is current.
+    match purpose {
+        // A wait here would fail for a stopped table that the query does not read.
+        Purpose::Query(chosen) => {
+            options["time_zone"] = chosen.time_zone.into();
+            options["on_mismatch"] = chosen.on_mismatch.into();
+            options["wait"] = false.into();
+        }
+        Purpose::Verification => {
+            options["timeout"] = "1 day".into();
+            options["allow_stale"] = true.into();
+        }
+    }
     let socket = &duckdb.socket;
     let statement = call("maniac_attach", Some(utf8(&label.store)?), &options);
     with_progress(
@@ -184,9 +218,9 @@ fn attach(cache: Option<&Cache>, label: &Label) -> Result<DuckDb> {
     Ok(duckdb)
 }
 
-/// Waits for the lock of a branch's cache. Returns `None` if the rows must not or cannot be written
+/// Waits for the lock of the cache `name`. Returns `None` if the rows must not or cannot be written
 /// beside the store.
-fn lock_cache(store: &Path, branch: &str) -> Result<Option<Cache>> {
+fn lock_cache(store: &Path, name: &str) -> Result<Option<Cache>> {
     let Ok(directory) = directory_of(store) else {
         return Ok(None);
     };
@@ -194,7 +228,7 @@ fn lock_cache(store: &Path, branch: &str) -> Result<Option<Cache>> {
     if is_encrypted(store) || create_private(&directory).is_err() {
         return Ok(None);
     }
-    let database = directory.join(database_name(PREFIX, branch));
+    let database = directory.join(name);
     let Ok(lock) = File::create(database.with_extension("lock")) else {
         return Ok(None);
     };

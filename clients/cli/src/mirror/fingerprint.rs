@@ -16,6 +16,9 @@ use maniac_base::checksum;
 /// The three headers of a DuckDB file. Each checkpoint increments a counter in one of them.
 const HEADER_BYTES: u64 = 3 * 4096;
 
+/// Rises when a new mirror gets other defaults, so that the caches of earlier releases are rebuilt.
+const GENERATION: u32 = 2;
+
 /// Returns the path of the write-ahead log of a DuckDB file.
 pub(crate) fn wal_of(database: &Path) -> PathBuf {
     database.with_added_extension("wal")
@@ -41,13 +44,13 @@ fn path_of(database: &Path) -> PathBuf {
     database.with_added_extension("fingerprint")
 }
 
-/// Returns one line for the database, and one for its write-ahead log.
+/// Returns a line each for the generation, the database and its write-ahead log.
 fn fingerprint(database: &Path) -> io::Result<String> {
     let wal = match describe(&wal_of(database)) {
         Err(error) if error.kind() == ErrorKind::NotFound => "none".to_owned(),
         description => description?,
     };
-    Ok(format!("{}\n{wal}\n", describe(database)?))
+    Ok(format!("{GENERATION}\n{}\n{wal}\n", describe(database)?))
 }
 
 /// Returns a file's inode, size and time of change, with the checksum of its first bytes.

@@ -156,8 +156,13 @@ fn open(context: &Context, args: &Query, sql: &str) -> Result<Mirror> {
             );
             return Err(Failure::new(Kind::NotFound, message));
         }
-        return open_own(context, args, branch);
+        return open_own(context, args, branch, sql);
     };
+    if args.time_zone.is_some() || args.on_mismatch.is_some() {
+        let message = "a served mirror has the options of its configuration: leave --time-zone and \
+                       --on-mismatch out, or add --unserved";
+        return Err(Failure::new(FailureKind::Usage, message));
+    }
     if args.no_wait {
         return Ok(mirror);
     }
@@ -175,7 +180,7 @@ fn open(context: &Context, args: &Query, sql: &str) -> Result<Mirror> {
 }
 
 /// Starts this command's own mirror. A plain file gets a store if it has none.
-fn open_own(context: &Context, args: &Query, branch: &str) -> Result<Mirror> {
+fn open_own(context: &Context, args: &Query, branch: &str, sql: &str) -> Result<Mirror> {
     // Without DuckDB the query cannot run, so fail before a store is created.
     find_program()?;
     let path = &args.store;
@@ -189,8 +194,12 @@ fn open_own(context: &Context, args: &Query, branch: &str) -> Result<Mirror> {
     } else {
         None
     };
-    let mirror = cached::open(context, &store, branch)?;
-    mirror.wait_for(None, args.allow_stale)?;
+    let options = cached::Options {
+        time_zone: args.time_zone.as_deref(),
+        on_mismatch: args.on_mismatch.as_deref(),
+    };
+    let mirror = cached::open(context, &store, branch, options)?;
+    mirror.wait_for(Some(sql), args.allow_stale)?;
     Ok(mirror)
 }
 

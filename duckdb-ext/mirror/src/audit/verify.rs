@@ -86,20 +86,32 @@ pub fn verify(mirror: &Mirror) -> Result<Vec<Verified>> {
     Ok(results)
 }
 
-/// Checks that no table has stopped, after restarting those whose rows have been repaired.
+/// Checks that no table or view has stopped, after restarting those whose rows have been repaired.
 ///
 /// # Errors
 /// Fails as [`Report::check_tables`](crate::status::report::Report::check_tables) does.
 pub fn check_tables(mirror: &Mirror) -> Result<()> {
-    if mirror.report().stopped.is_empty() {
+    restart_corrected(mirror)?;
+    mirror.report().check_tables()
+}
+
+/// Restarts the stopped tables and views whose rows have changed, without waiting for their timers.
+///
+/// # Errors
+/// Fails if a transaction does. A table that stops again is no error.
+pub fn restart_corrected(mirror: &Mirror) -> Result<()> {
+    if mirror.report().check_tables().is_ok() {
         return Ok(());
     }
-    let update_tables = mirror.with_applier(|applier| {
-        applier.restart_tables_now()?;
-        Ok(report_tables(applier))
+    let (update_tables, source_views) = mirror.with_applier(|applier| {
+        applier.restart_now()?;
+        Ok((report_tables(applier), applier.source_views().list()))
     })?;
-    mirror.update(update_tables);
-    mirror.report().check_tables()
+    mirror.update(|report| {
+        update_tables(report);
+        report.views = source_views;
+    });
+    Ok(())
 }
 
 /// Returns `None` for a view that has been dropped or cannot be compared.

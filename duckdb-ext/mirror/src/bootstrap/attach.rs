@@ -35,6 +35,7 @@ use crate::lake::iceberg::IcebergExport;
 use crate::mirror::Mirror;
 use crate::options::MirrorOptions;
 use crate::pipeline::Pipeline;
+use crate::plan::recovery::FailedMappings;
 use crate::plan::{Jump, OnFailedMapping};
 use crate::privacy::wal::PrivateWal;
 use crate::privacy::{encryption, mask, permissions};
@@ -43,6 +44,7 @@ use crate::source_views::SourceViews;
 use crate::state::MirrorState;
 use crate::state::mapper::Mapper;
 use crate::state::record_file::RecordFile;
+use crate::state::stopped::StopCause;
 use crate::tiers::lake_definition;
 use crate::tiers::lake_tier::LakeTier;
 
@@ -133,6 +135,12 @@ pub fn attach(
         && !options.resync
     {
         check_flushed(&session, &link.hot, state)?;
+    }
+
+    if let Some(state) = state
+        && !options.resync
+    {
+        check_time_zone(&target, state)?;
     }
 
     // Open the sink and its applier.
@@ -258,6 +266,19 @@ fn check_flushed(session: &Lease, hot: &Target, lake: &StateRow) -> Result<()> {
         "on_mismatch cannot change, because the lake lacks the versions after {}: attach with on_mismatch := '{}' \
          and call maniac_flush first, or add resync := true",
         lake.version, lake.on_mismatch
+    )))
+}
+
+/// Fails if the stored tables have their timestamps in another type than new ones would get.
+fn check_time_zone(target: &Target, state: &StateRow) -> Result<()> {
+    let stored = state.attachment().unwrap_or_default().options.mirror;
+    if stored.time_zone.unwrap_or_default() == target.time_zone {
+        return Ok(());
+    }
+    Err(Error::input(format!(
+        "another time_zone changes the type of the timestamps in {}: add resync := true, which loads \
+         its tables again",
+        target.display_name()
     )))
 }
 
@@ -578,11 +599,30 @@ impl Bootstrap<'_> {
         loaded
     }
 
-    /// Runs the initial load, and takes the lake's lock only for its commit.
+    /// Runs the initial load. A table that cannot take one of its rows stops, and the others load.
     fn load(&self, applier: &mut Applier, load: &InitialLoad) -> Result<Vec<LoadedTable>> {
+        let mut failed = FailedMappings::new();
+        loop {
+            let outcome = self.try_load(applier, load, &failed);
+            let Err(error @ Error::Row { table, .. }) = &outcome else {
+                return outcome;
+            };
+            if failed.insert(table.into(), StopCause::of(error)).is_some() {
+                return outcome;
+            }
+        }
+    }
+
+    /// Runs the transaction of the initial load, and takes the lake's lock only for its commit.
+    fn try_load(
+        &self,
+        applier: &mut Applier,
+        load: &InitialLoad,
+        failed: &FailedMappings,
+    ) -> Result<Vec<LoadedTable>> {
         let mut guard = None;
         let outcome = applier.transaction(|cx| {
-            let loaded = load.run(cx, self.progress)?;
+            let loaded = load.run(cx, failed, self.progress)?;
             // The transaction may be repeated, and the lock must not be taken twice.
             if guard.is_none() {
                 guard = self.lake_lock.map(Mutex::lock);
@@ -594,7 +634,7 @@ impl Bootstrap<'_> {
             // another client's commit. The retry holds the lock, so no other mirror interferes.
             Err(error) if guard.is_some() => {
                 tracing::warn!(kind = ?error.kind(), "retrying the initial load");
-                applier.transaction(|cx| load.run(cx, self.progress))
+                applier.transaction(|cx| load.run(cx, failed, self.progress))
             }
             outcome => outcome,
         }
@@ -602,7 +642,12 @@ impl Bootstrap<'_> {
 }
 
 impl InitialLoad<'_> {
-    fn run(&self, cx: &mut Context, progress: LoadObserver) -> Result<Vec<LoadedTable>> {
+    fn run(
+        &self,
+        cx: &mut Context,
+        failed: &FailedMappings,
+        progress: LoadObserver,
+    ) -> Result<Vec<LoadedTable>> {
         // The load deletes nothing, so DuckLake may safely retry its commit after a conflict.
         if let Some(lake) = downcast_mut::<DuckLakeSink>(cx.sink) {
             lake.mark_insert_only();
@@ -634,7 +679,8 @@ impl InitialLoad<'_> {
         }
 
         cx.source.check_readable(at, table_filter(cx.options))?;
-        let mut plan = cx.plan(|planner| planner.initial_load(at, jump, self.on_failed_mapping))?;
+        let mut plan =
+            cx.plan(|planner| planner.initial_load(at, jump, self.on_failed_mapping, failed))?;
         if plan.tables.is_empty() && plan.mapper.stopped().is_empty() {
             reload::reject_empty_selection(cx.source, at)?;
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use maniac_base::{Kind, Presence, Version};
 use maniac_model::error::{Error, Result};
 use maniac_model::reload::ReloadReason;
-use maniac_model::schema::{Mappings, VIEWS_TABLE, renew};
+use maniac_model::schema::{Mappings, Names, VIEWS_TABLE, renew};
 use maniac_model::source::SourceTable;
 use maniac_model::sql::{Name, literal};
 use maniac_sink::state::{self, StateRow};
@@ -272,8 +272,10 @@ fn validate_tables(
     let cx = applier.context();
     let stored = cx.state.tables.clone();
     let target = cx.sink.target();
+    // A table keeps its name in the mirror, so it claims one only from a throwaway set.
+    let define = |source: &SourceTable| target.define(source, &mut Names::default());
     // `renew` redefines the tables whose stored columns differ from the source's, and names them.
-    let renewed = renew(&mut cx.state.tables, sources, &target.reserved_names());
+    let renewed = renew(&mut cx.state.tables, sources, define);
     let tables_before = cx.state.tables.len();
     cx.state.apply_mappings(cx.sink.connection())?;
     // Plan the views again, because they may read columns that mappings compute.

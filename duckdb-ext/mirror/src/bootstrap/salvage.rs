@@ -225,8 +225,9 @@ pub(crate) fn rebuild(
         // Without the column metadata, assume the tables that the source has now, so that they are
         // replaced.
         if !knows_tables {
-            let plan =
-                cx.plan(|planner| planner.initial_load(head, None, OnFailedMapping::Continue))?;
+            let plan = cx.plan(|planner| {
+                planner.initial_load(head, None, OnFailedMapping::Continue, failed_mappings)
+            })?;
             cx.state.tables = plan.tables;
         }
         reload::replace_tables(

@@ -1,17 +1,18 @@
-//! Supplies a batch's old and new rows to materialized views from the source's pages. A lookup
-//! there takes microseconds, whereas the mirror's table would need a scan.
+//! Supplies a batch's old and new rows from the source's pages, to materialized views and to the
+//! count of filtered rows. A lookup there takes microseconds, whereas the mirror would need a scan.
 
 use std::sync::Arc;
 
 use maniac_base::Version;
 use maniac_duckdb_host::{Handle, Session};
+use maniac_model::error::{Error, Result};
 use maniac_model::schema::{MirrorTable, fit};
-use maniac_model::source::{Row, Source};
+use maniac_model::source::{Row, Source, Value};
 use maniac_model::sql::Sql;
 use maniac_sink::RowsJob;
 use maniac_sink::netting::{Net, NetTable};
 
-use crate::convert::whole_rows::look_up;
+use crate::convert::whole_rows::{look_up, look_up_or_scan};
 
 /// Returns FROM clauses for the old and the new rows, which are valid while their handles live. The
 /// table's columns must be unchanged since `before`. Returns `None` if the rows must be read from
@@ -54,6 +55,44 @@ pub(crate) fn register(
         return None;
     }
     Some([old, new].map(|rows| register_mapped(session, table, rows)))
+}
+
+/// Returns how many of the changed keys had a row that the table's filter includes at the version
+/// `before`, since which its columns must be unchanged. Returns `None` if that is unknown.
+///
+/// Only this count shows that a search has missed a row, or has found that of another key.
+pub(crate) fn count_included(
+    session: &Session,
+    source: &dyn Source,
+    table: &MirrorTable,
+    changes: &NetTable,
+    before: Version,
+) -> Result<Option<u64>> {
+    let keys = changes.keys(Net::was_there);
+    if keys.is_empty() {
+        return Ok(None);
+    }
+    let old = match look_up_or_scan(source, table, &keys, before) {
+        Err(Error::HistoryPruned(_)) => return Ok(None),
+        old => old?,
+    };
+    let Some(mut old) = old.into_iter().collect::<Option<Vec<Row>>>() else {
+        return Ok(None);
+    };
+    // The policy that has replaced a value is unknown, which matters only if an expression reads it.
+    for row in &mut old {
+        for (index, (value, column)) in row.iter_mut().zip(&table.columns).enumerate() {
+            if fit(value, column.column_type).is_some() {
+                continue;
+            }
+            if table.is_read(index) {
+                return Ok(None);
+            }
+            *value = Value::Null;
+        }
+    }
+    let (_handle, rows) = register_mapped(session, table, old);
+    Ok(Some(session.count(&rows)?))
 }
 
 /// Returns true if each value of a source row fits the type of its column.

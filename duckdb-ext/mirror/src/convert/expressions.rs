@@ -119,13 +119,14 @@ pub(crate) fn form(
     let Some(mapping) = &mapping else {
         return Ok(None);
     };
-    let mut table = unprojected(mapping, source, former);
+    let mut table = unprojected(target, mapping, source, former);
     project(session, target, mapping, &mut table)?;
     Ok(Some(table))
 }
 
 /// Returns a mapped table before [`project`]: with its name, and the types of its source columns.
 pub(crate) fn unprojected(
+    target: &Target,
     mapping: &Mapping,
     source: &SourceTable,
     former: Option<&MirrorTable>,
@@ -143,7 +144,7 @@ pub(crate) fn unprojected(
         }
     }
     table.name = mapping.target.as_deref().unwrap_or(&source.name).into();
-    table
+    table.in_zone(target.time_zone)
 }
 
 /// Sets a table's projection from its mapping.

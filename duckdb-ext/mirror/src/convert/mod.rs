@@ -6,6 +6,7 @@
 
 pub(crate) mod changed_rows;
 pub(crate) mod expressions;
+pub(crate) mod failed_rows;
 pub(crate) mod narrow;
 pub(crate) mod rejects;
 pub(crate) mod transform;

@@ -25,7 +25,7 @@ pub(crate) fn candidates(table: &MirrorTable, commits: &[Commit], widened: Widen
         if table.in_key(*index) && table.history().is_some() {
             return false;
         }
-        let is_text = column.column_type == ColumnType::Varchar;
+        let is_text = column.has_become_text();
         let is_wide = match declared {
             ColumnType::Untyped => is_text,
             _ => is_text || widened == Widened::ToAnyType,
@@ -75,7 +75,7 @@ pub(crate) fn narrowed(
     table: &MirrorTable,
     index: usize,
 ) -> Result<Option<MirrorColumn>> {
-    let column_type = ColumnType::of_declared(&table.columns[index].declared);
+    let column_type = table.columns[index].first_type();
     let column = MirrorColumn {
         column_type,
         narrower: Vec::new(),
@@ -87,7 +87,7 @@ pub(crate) fn narrowed(
     // An inferred column declares no type, and takes that of its values. If they are texts, it is a
     // VARCHAR either way, so only numbers are worth a reload.
     let mut fits = !column.is_inferred();
-    let is_text = table.columns[index].column_type == ColumnType::Varchar;
+    let is_text = table.columns[index].has_become_text();
     reader.read_while(&mut |rows| {
         // The reader has only this column, so its index is 0.
         for value in (0..rows.len()).map(|row| rows.value(row, 0)) {

@@ -1,17 +1,18 @@
 //! Evaluates a [mapping](maniac_model::schema::Mapping)'s expressions for the rows of a batch, and
 //! handles their failures.
 //!
-//! An expression that fails yields NULL, and a row in [`_maniac_rejects`](super::rejects) that
-//! names the key, the column and the reason.
+//! An expression that fails stops its table or the mirror. Under the other policies it yields NULL,
+//! and a row in [`_maniac_rejects`](super::rejects) that names the key, the column and the reason.
 
 use maniac_base::Version;
-use maniac_duckdb_host::{Handle, Row};
+use maniac_duckdb_host::{Handle, Row, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{MirrorTable, OnMismatch, REJECTS_TABLE};
 use maniac_model::sql::{Sql, literal, sql};
 use maniac_sink::netting::NetTable;
 use maniac_sink::{Connection, RowsJob};
 
+use crate::convert::failed_rows::expression_error;
 use crate::convert::rejects::Rejects;
 
 /// Returns a FROM clause for the input rows. Each statement needs a new one.
@@ -41,8 +42,8 @@ pub(crate) fn transform(
     Ok(Some((handle, failed)))
 }
 
-/// Writes a reject for each failed evaluation and returns their number. Under the policy `error`,
-/// fails instead.
+/// Writes a reject for each failed evaluation and returns their number, unless the policy stops at
+/// the first.
 pub(crate) fn reject_failed_rows(
     Connection {
         session, target, ..
@@ -53,41 +54,11 @@ pub(crate) fn reject_failed_rows(
     at: Version,
     rows: Rows<'_>,
 ) -> Result<u64> {
-    let failures = |from: &Sql| {
-        table
-            .projection
-            .as_ref()
-            .and_then(|projection| projection.failures(from))
-    };
-    // Without an expression that can fail, there is no query for failures.
-    if failures(&Sql::default()).is_none() {
-        return Ok(0);
-    }
-
-    let (_handle, from) = rows()?;
-    let Some(query) = failures(&from) else {
-        return Ok(0);
-    };
     // Failures are rare, so look for one before writing anything.
-    let first_failure = sql!("SELECT key::VARCHAR, column_name, reason FROM ({query}) LIMIT 1");
-    let Some(mut first_failure) = session.query(&first_failure)?.pop().map(Row::from) else {
+    let Some(failure) = Failure::find(session, table, rows)? else {
         return Ok(0);
     };
-    if on_mismatch == OnMismatch::Error {
-        let key = first_failure.optional()?.unwrap_or_default();
-        // A failure without a column is that of the row filter.
-        let column = match first_failure.optional::<String>()? {
-            Some(column) => format!("column {column}"),
-            None => "filter".to_string(),
-        };
-        let reason = first_failure.optional()?.unwrap_or_default();
-        return Err(Error::Transform {
-            table: table.name.to_string(),
-            column,
-            key,
-            reason,
-        });
-    }
+    failure.check(table, on_mismatch)?;
 
     let (_handle, from) = rows()?;
     rejects.mark(&table.name);
@@ -97,6 +68,61 @@ pub(crate) fn reject_failed_rows(
         "INSERT INTO {} SELECT {at}, {}, column_name, key, NULL, NULL, reason FROM ({})",
         target.table(REJECTS_TABLE),
         literal(&table.name),
-        failures(&from).unwrap_or_default()
+        failures(table, &from).unwrap_or_default()
     ))
+}
+
+/// Returns the query for a table's failed evaluations, or `None` if it has no expression.
+fn failures(table: &MirrorTable, from: &Sql) -> Option<Sql> {
+    table.projection.as_ref()?.failures(from)
+}
+
+/// An expression that fails on a row.
+pub(crate) struct Failure {
+    key: String,
+    /// The computed column, or `None` for the filter.
+    column: Option<String>,
+    reason: String,
+}
+
+impl Failure {
+    /// Returns one failure among the rows, if there is any.
+    pub(crate) fn find(
+        session: &Session,
+        table: &MirrorTable,
+        rows: Rows<'_>,
+    ) -> Result<Option<Failure>> {
+        if failures(table, &Sql::default()).is_none() {
+            return Ok(None);
+        }
+        let (_handle, from) = rows()?;
+        let query = failures(table, &from).unwrap_or_default();
+        let first = sql!("SELECT key::VARCHAR, column_name, reason FROM ({query}) LIMIT 1");
+        let Some(mut row) = session.query(&first)?.pop().map(Row::from) else {
+            return Ok(None);
+        };
+        Ok(Some(Failure {
+            key: row.optional()?.unwrap_or_default(),
+            column: row.optional()?,
+            reason: row.optional()?.unwrap_or_default(),
+        }))
+    }
+
+    /// Fails if the policy stops the table or the mirror at a failure.
+    pub(crate) fn check(self, table: &MirrorTable, on_mismatch: OnMismatch) -> Result<()> {
+        let setting = match &self.column {
+            Some(column) => format!("column {column}"),
+            None => "filter".to_string(),
+        };
+        match on_mismatch {
+            OnMismatch::Stop => Err(expression_error(table, self.key, &setting)),
+            OnMismatch::Error => Err(Error::Transform {
+                table: table.name.to_string(),
+                column: setting,
+                key: self.key,
+                reason: self.reason,
+            }),
+            OnMismatch::Widen | OnMismatch::Round | OnMismatch::Null => Ok(()),
+        }
+    }
 }

@@ -116,6 +116,22 @@ pub(crate) fn look_up(
     Ok(rows)
 }
 
+/// Like [`look_up`], but finds the remaining rows by a full scan.
+pub(crate) fn look_up_or_scan(
+    source: &dyn Source,
+    table: &MirrorTable,
+    keys: &[&[Value]],
+    at: Version,
+) -> Result<Vec<Option<Row>>> {
+    let mut rows = look_up(source, table, keys, at)?;
+    let missing = (0..keys.len()).filter(|index| rows[*index].is_none());
+    let missing = missing.map(|index| (Key::of(keys[index]), index)).collect();
+    scan_for(source, table, missing, at, |index, row| {
+        rows[index] = Some(row)
+    })?;
+    Ok(rows)
+}
+
 /// Completes the remaining rows by a full scan.
 fn complete_by_scan(
     source: &dyn Source,
@@ -128,10 +144,23 @@ fn complete_by_scan(
         .iter()
         .enumerate()
         .filter(|(_, (_, net))| matches!(net, Net::Patch(_)));
-    let mut incomplete: HashMap<Key, usize> = partial
+    let incomplete = partial
         .map(|(index, (key, _))| (Key::of(key), index))
         .collect();
-    if incomplete.is_empty() {
+    scan_for(source, table, incomplete, at, |index, row| {
+        changes.changes[index].1 = Net::Replace(row);
+    })
+}
+
+/// Scans a table for the `wanted` keys, and passes each row to `found` with its key's number.
+fn scan_for(
+    source: &dyn Source,
+    table: &MirrorTable,
+    mut wanted: HashMap<Key, usize>,
+    at: Version,
+    mut found: impl FnMut(usize, Row),
+) -> Result<()> {
+    if wanted.is_empty() {
         return Ok(());
     }
     let all_columns: Vec<usize> = (0..table.columns.len()).collect();
@@ -146,14 +175,14 @@ fn complete_by_scan(
                     .iter()
                     .map(|index| rows.value(row, *index).into_owned()),
             );
-            if let Some(index) = incomplete.remove(&Key::of(&key)) {
+            if let Some(index) = wanted.remove(&Key::of(&key)) {
                 let values = all_columns
                     .iter()
                     .map(|column| rows.value(row, *column).into_owned());
-                changes.changes[index].1 = Net::Replace(values.collect());
+                found(index, values.collect());
             }
         }
         // Stop reading when all rows have been found.
-        !incomplete.is_empty()
+        !wanted.is_empty()
     })
 }

@@ -22,7 +22,7 @@ use crate::applier::Applier;
 use crate::convert::expressions::{claim, form, name_taken};
 use crate::evolution::shadow::{Shadow, StepOutcome};
 use crate::execute::context::{Context, ViewPlans};
-use crate::execute::schema;
+use crate::execute::{error_views, schema};
 use crate::state::evolution::{Evolution, Stage};
 use crate::{history, plan};
 
@@ -304,7 +304,8 @@ impl Evolver {
         self.failures += 1;
         tracing::warn!(kind = ?error.kind(), table = evolution.table.as_str(), failures = self.failures, "evolution step failed");
         // A value on which the mapping fails would fail again, so it gets no retry.
-        if error.is_value_error() || self.failures >= MAX_FAILURES {
+        let is_of_row = error.is_value_error() || matches!(error, Error::Row { .. });
+        if is_of_row || self.failures >= MAX_FAILURES {
             // The user knows the table by its own name, and not by that of its shadow.
             let reason = error
                 .to_string()
@@ -426,6 +427,7 @@ impl Evolver {
 
             // Keep the live table for a rollback if possible, and drop it otherwise.
             if let Some(stopped) = cx.state.mapper.take_stopped(source) {
+                error_views::remove_obsolete(cx, &[])?;
                 schema::drop_table(cx, &stopped)?;
             }
             match cx.state.tables.take(source) {
@@ -630,8 +632,7 @@ fn evolved_table(cx: &Context, evolution: &Evolution) -> Result<MirrorTable> {
         return Ok(mapped);
     }
 
-    let mut plain =
-        MirrorTable::of_source(&source, &mut Names::default(), &target.reserved_names());
+    let mut plain = target.define(&source, &mut Names::default());
     // The unused columns of a mapped table have no meaningful types, so keep only the widened types
     // of an unmapped one.
     if let Some(former) = former

@@ -15,6 +15,7 @@ use maniac_sink::{Connection, OldRows, Operation, Sink, Target};
 use parking_lot::Mutex;
 
 use crate::convert::expressions::bind;
+use crate::convert::failed_rows::SourceRows;
 use crate::convert::narrow::narrowed;
 use crate::convert::rejects;
 use crate::convert::rejects::Rejects;
@@ -208,7 +209,8 @@ impl CopyJob {
     }
 }
 
-/// Widens `columns` to types that hold all their values, and binds the mapping again.
+/// Widens `columns` to types that hold all their values, and binds the mapping again. Fails with
+/// `Row` if the policy stops the table instead.
 pub(crate) fn widen(
     session: &Session,
     target: &Target,
@@ -234,27 +236,40 @@ pub(crate) fn widen(
 
     for (index, profile) in columns.iter().zip(profiles) {
         let column = &table.columns[*index];
-        let wider = match column.column_type {
+        let keeps_numbers = on_mismatch.keeps_numbers(column);
+        let mut wider = match column.column_type {
             // An expression of the mapping that reads the column may have been written for strings,
             // as a hash is, and must keep its meaning.
-            ColumnType::Untyped | ColumnType::Blob if table.is_read(*index) => ColumnType::Varchar,
+            ColumnType::Untyped | ColumnType::Blob if table.is_read(*index) && !keeps_numbers => {
+                ColumnType::Varchar
+            }
             _ => profile.next_type(column, target.has_hugeint()),
         };
         // One transaction may have converted all values back, as from milliseconds to texts. So
-        // try the declared type before settling for VARCHAR.
-        let may_narrow =
-            wider == ColumnType::Varchar && !column.narrower.is_empty() && !table.is_read(*index);
-        // A history table may have old values that need the wide type.
-        if may_narrow
-            && table.history().is_none()
+        // try the declared type before settling for VARCHAR. A history table may have old values
+        // that need the wide type.
+        let keeps_type = table.is_read(*index) || table.history().is_some();
+        let may_narrow = !column.narrower.is_empty() && (keeps_numbers || !keeps_type);
+        if wider == ColumnType::Varchar
+            && may_narrow
             && let Some(declared) = narrowed(source, at, table, *index)?
         {
             table.columns[*index] = declared;
-        } else {
-            table.columns[*index].widen(wider);
+            continue;
         }
+        if wider == ColumnType::Varchar && keeps_numbers {
+            SourceRows { source, at, table }.check_has_no_number(*index)?;
+            // This text refuses numbers, so that the first one leads here again.
+            wider = ColumnType::Untyped;
+        }
+        table.columns[*index].widen(target.time_zone.apply(wider));
     }
-    bind(session, target, table)
+    match bind(session, target, table) {
+        Err(error) if on_mismatch == OnMismatch::Stop => {
+            Err(SourceRows { source, at, table }.blame_widened(columns, error)?)
+        }
+        outcome => outcome,
+    }
 }
 
 /// Creates and fills a table in the current transaction, and records widened columns in `table`.
@@ -313,6 +328,7 @@ pub(crate) fn copy_table(
         let rejected = job.columns_with(|findings| &findings.has_rejects);
         let widened = job.columns_to_widen();
         if widened.is_empty() {
+            SourceRows { source, at, table }.check_placeholders(sink.target())?;
             for (column, findings) in table.columns.iter_mut().zip(&job.findings) {
                 column.has_numeric_times = findings.has_numeric_times.load(Ordering::Relaxed);
             }

@@ -5,9 +5,27 @@ use maniac_model::error::{Error, Result};
 use maniac_model::source::Commit;
 
 use super::context::Context;
+use super::missed_commits;
 use crate::history::commits::{self as of_commits, Recorded};
 use crate::history::{columns, rows};
 use crate::plan::{HistoryEnd, HistoryWrite, TablePlan, TableWrite};
+use crate::state::mapper::Mapper;
+
+/// Gives the histories of the tables that had stopped under the mapper `before` the commits that
+/// they have missed since.
+pub(super) fn record_missed(
+    cx: &mut Context,
+    tables: &[TablePlan],
+    before: &Mapper,
+    at: Version,
+) -> Result<()> {
+    for TablePlan { index, .. } in tables {
+        if before.is_stopped(&cx.state.tables[*index].source) {
+            missed_commits::record(cx, *index, at)?;
+        }
+    }
+    Ok(())
+}
 
 /// Brings the histories to the version `at`, after their tables have been written.
 pub(super) fn write(

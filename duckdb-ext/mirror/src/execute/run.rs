@@ -12,7 +12,7 @@ use super::context::{Context, ViewPlans};
 use super::load::{self, LoadObserver};
 use super::stats::{LoadedTable, WriteStats};
 use super::upsert::Upsert;
-use super::{histories, schema};
+use super::{error_views, histories, schema};
 use crate::plan::{Obstacle, Plan, TablePlan, TableWrite, ViewStep, Watermark};
 
 /// The work that a plan has done.
@@ -38,6 +38,7 @@ pub(crate) fn run(
     if cx.state.mapper.evolutions() != mapper_before.evolutions() {
         cx.state.mapper.write_evolutions(cx.sink.connection())?;
     }
+    error_views::remove_obsolete(cx, &plan.schema)?;
     for step in &plan.schema {
         schema::apply(cx, step)?;
     }
@@ -54,7 +55,19 @@ pub(crate) fn run(
         writer.write(cx, table)?;
     }
     let mut executed = writer.executed;
+    histories::record_missed(cx, &plan.writes, &mapper_before, at)?;
     histories::write(cx, &plan.history_ends, &plan.writes, plan.commits, at)?;
+    if !cx.state.mapper.stopped().is_empty() {
+        // A retired table may still have the name that an error view needs.
+        cx.sink.execute(Operation::DropRetired)?;
+        error_views::create_missing(cx, at)?;
+    }
+    for source in cx.state.mapper.stopped().keys() {
+        if !mapper_before.is_stopped(source) {
+            let table = source.as_str();
+            tracing::error!(table, "stopping a table; maniac_status has the reason");
+        }
+    }
 
     // Update the materialized views. The writes may have widened columns, so only now is it known
     // whether a definition has changed.

@@ -5,13 +5,13 @@ use maniac_base::Version;
 use maniac_model::error::Result;
 use maniac_model::source::ChangePieces;
 use maniac_sink::netting::{NetTable, net};
-use maniac_sink::upsert::Outcome;
+use maniac_sink::upsert::{Outcome, has_row_filter};
 use maniac_sink::{Changes, Connection};
 
-use crate::convert::changed_rows;
 use crate::convert::rejects::Resolution;
 use crate::convert::transform::transform;
 use crate::convert::whole_rows::{Patches, complete};
+use crate::convert::{changed_rows, failed_rows};
 use crate::execute::context::Context;
 use crate::execute::stats::WriteStats;
 use crate::plan::Obstacle;
@@ -127,6 +127,16 @@ impl Upsert {
         // change in the mirror, so write all columns.
         if !keeps_schema || cx.rejects.may_have(&table.name) {
             changes.unchanged.clear();
+        }
+
+        let target = &connection.target;
+        failed_rows::check_placeholders(target, table, changes)?;
+        // A search can miss a row through a file's statistics, or confuse two keys.
+        let may_miss = target.capabilities().stores_files || table.keys_may_clash();
+        if keeps_schema && may_miss && has_row_filter(table) {
+            let before = cx.state.version;
+            changes.included_before =
+                changed_rows::count_included(session, cx.source, table, changes, before)?;
         }
 
         // The views need the old rows. Take them from the source if possible, and otherwise let

@@ -12,7 +12,7 @@
 
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{
-    History, HistoryKind, HistoryValues, Mapping, MirrorTable, Step, Tables,
+    ColumnType, History, HistoryKind, HistoryValues, Mapping, MirrorTable, Step, Tables,
 };
 use maniac_model::sql::{Joined, Name, Sql, ident, sql};
 use maniac_sink::{Connection, HistoryLayout, Operation, Sink, reuse, state};
@@ -21,15 +21,17 @@ use crate::convert::expressions::bind;
 use crate::state::MirrorState;
 use crate::state::mapper::Mapper;
 
-const VERSION_COLUMNS: [(&str, &str); 5] = [
-    ("valid_from", "TIMESTAMP"),
-    ("valid_to", "TIMESTAMP"),
-    ("from_version", "BIGINT"),
-    ("to_version", "BIGINT"),
-    ("is_last", "BOOLEAN"),
+const VERSION_COLUMNS: [(&str, ColumnType); 5] = [
+    ("valid_from", ColumnType::Timestamp),
+    ("valid_to", ColumnType::Timestamp),
+    ("from_version", ColumnType::BigInt),
+    ("to_version", ColumnType::BigInt),
+    ("is_last", ColumnType::Boolean),
 ];
-const SOFT_DELETE_COLUMNS: [(&str, &str); 2] =
-    [("deleted_at", "TIMESTAMP"), ("deleted_version", "BIGINT")];
+const SOFT_DELETE_COLUMNS: [(&str, ColumnType); 2] = [
+    ("deleted_at", ColumnType::Timestamp),
+    ("deleted_version", ColumnType::BigInt),
+];
 
 /// Creates the history of the table at `index`, or adapts the existing one to the table's columns.
 pub(crate) fn create_or_alter(
@@ -131,7 +133,7 @@ fn is_altered_by_cast(column: &str, from: &Sql, to: &Sql) -> Sql {
 /// Returns true if a history with these columns keeps every version, and not only the last.
 pub(crate) fn has_versions<T>(columns: &[(Name, T)]) -> bool {
     let is_present =
-        |(name, _): &(&str, &str)| columns.iter().any(|(column, _)| column.is_spelled(name));
+        |(name, _): &(&str, ColumnType)| columns.iter().any(|(column, _)| column.is_spelled(name));
     VERSION_COLUMNS.iter().all(is_present)
 }
 
@@ -142,7 +144,7 @@ pub(crate) fn is_metadata(column: &str) -> bool {
 }
 
 /// Returns the names and types of the columns that a history has beside those of its table.
-fn metadata_columns(history: &History) -> &'static [(&'static str, &'static str)] {
+fn metadata_columns(history: &History) -> &'static [(&'static str, ColumnType)] {
     match history.kind {
         HistoryKind::Versions => &VERSION_COLUMNS,
         HistoryKind::SoftDeletes => &SOFT_DELETE_COLUMNS,
@@ -187,6 +189,7 @@ fn create(connection: &Connection, table: &MirrorTable, history: &History) -> Re
         columns.push(sql!("{} {data_type}", ident(name)));
     }
     for (name, data_type) in metadata_columns(history) {
+        let data_type = connection.target.time_zone.apply(*data_type);
         columns.push(sql!("{name} {data_type}"));
     }
     connection.session.run(&sql!(
@@ -377,8 +380,9 @@ impl<'a> HistoryColumns<'a> {
 
     /// Fails unless the table is a history of the kind that the mapping asks for.
     fn check_kind(&self) -> Result<()> {
-        let is_present = |(name, data_type): &(&str, &str)| {
-            self.type_of(name).map(Sql::as_str) == Some(data_type)
+        let is_present = |(name, data_type): &(&str, ColumnType)| {
+            let stored = self.type_of(name).and_then(|stored| stored.parse().ok());
+            stored.map(ColumnType::without_zone) == Some(*data_type)
         };
         if metadata_columns(self.history).iter().all(is_present) {
             return Ok(());

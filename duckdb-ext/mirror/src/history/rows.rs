@@ -95,6 +95,20 @@ pub(crate) fn record(
     at: Version,
     changed: Option<&[&[Value]]>,
 ) -> Result<()> {
+    let now = sink.target().table(&state.tables[index].name);
+    record_from(sink, state, index, at, changed, &now)
+}
+
+/// Like [`record`], with the rows of the version `at` in the table `now`. That must be the mapped
+/// table itself if `changed` is given.
+pub(crate) fn record_from(
+    sink: &mut dyn Sink,
+    state: &mut MirrorState,
+    index: usize,
+    at: Version,
+    changed: Option<&[&[Value]]>,
+    now: &Sql,
+) -> Result<()> {
     let table = state.tables[index].clone();
     let Some(definition @ History { name, kind }) = table.history() else {
         return Ok(());
@@ -134,7 +148,6 @@ pub(crate) fn record(
     }
 
     // Collect in `CHANGED` the keys whose rows differ from the history's current rows.
-    let now = target.table(&table.name);
     let history = target.table(name);
     // This is the list of the columns that the table has in the mirror.
     let projected = delta::columns_of(&table);
@@ -151,7 +164,7 @@ pub(crate) fn record(
         ))
     };
     match changed {
-        None => compare(&now, &sql!("{history} WHERE {ended_at} IS NULL"))?,
+        None => compare(now, &sql!("{history} WHERE {ended_at} IS NULL"))?,
         // `of_keys` passes the text after FROM that selects the rows with these keys.
         Some(changed) => upsert::of_keys(session, target, &table, changed, |now| {
             let history = MirrorTable {

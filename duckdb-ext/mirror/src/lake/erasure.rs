@@ -137,11 +137,8 @@ fn check_kept_tables(applier: &Applier, options: ErasureOptions) -> Result<()> {
         session, target, ..
     } = applier.connection();
     let mapper = &applier.state().mapper;
-    if let Some(table) = mapper
-        .stopped()
-        .values()
-        .find_map(|stop| stop.table.as_ref())
-    {
+    let mut views = mapper.error_views().iter();
+    if let Some((table, _)) = views.find(|(_, view)| view.rows.is_some()) {
         return Err(Error::input(format!(
             "the table {table} has stopped, and so still has the rows that were deleted since: restart it first"
         )));

@@ -7,6 +7,7 @@
 use maniac_model::schema::{ColumnType, MirrorColumn, MirrorTable, Names, Step, typed_literal};
 use maniac_model::source::{SourceColumn, SourceTable};
 use maniac_model::sql::{Name, Sql, ident};
+use maniac_sink::Target;
 
 /// A table's new definition, and the steps that lead to it.
 pub(super) struct Alteration {
@@ -36,13 +37,13 @@ enum Content<'t> {
 /// its key or its layout would change.
 ///
 /// `mapped` is the new definition if the table has a mapping. `table_names` are in use in the
-/// mirror's schema, and new columns must not get the `reserved` names.
+/// mirror's schema.
 pub(super) fn in_place(
     before: &MirrorTable,
     source: &SourceTable,
     mapped: Option<&MirrorTable>,
     table_names: &Names,
-    reserved: &Names,
+    target: &Target,
 ) -> Option<Alteration> {
     // The columns that a mapping does not use may change in any way.
     if let Some(mapped) = mapped
@@ -63,7 +64,7 @@ pub(super) fn in_place(
         Some(mapped) => mapped.clone(),
         // The table has lost its mapping.
         None if before.projection.is_some() => return None,
-        None => unmapped(before, source, &origins, reserved),
+        None => unmapped(before, source, &origins, target),
     };
     if !has_same_rules(before, &table, &origins) {
         return None;
@@ -157,21 +158,25 @@ fn unmapped(
     before: &MirrorTable,
     source: &SourceTable,
     origins: &Origins,
-    reserved: &Names,
+    target: &Target,
 ) -> MirrorTable {
-    let mut names = before.column_names(reserved);
+    let mut names = before.column_names(&target.reserved_names());
     let mut columns = Vec::new();
     for (new, origin) in source.columns.iter().zip(origins) {
         let mut column = match origin {
             Some(index) => before.columns[*index].clone(),
             None => MirrorColumn {
                 declared: new.declared.clone(),
-                column_type: ColumnType::of_declared(&new.declared),
+                column_type: target
+                    .time_zone
+                    .apply(ColumnType::of_declared(&new.declared)),
                 ..MirrorColumn::default()
             },
         };
-        let is_renamed = !column.source.is_spelled(&new.name) && column.name != new.name;
-        if origin.is_none() || is_renamed {
+        if origin.is_some() && column.name == new.name {
+            // The case of the name's letters may have changed.
+            column.name.clone_from(&new.name);
+        } else if origin.is_none() || !column.source.is_spelled(&new.name) {
             column.name = names.claim(&new.name);
         }
         column.source.clone_from(&new.name);

@@ -147,7 +147,10 @@ impl Planner<'_> {
         // A column is narrowed only under the policies that widen all columns.
         columns.retain(|column| {
             let policy = self.options.on_mismatch.of(&table.columns[*column]);
-            matches!(policy, OnMismatch::Widen | OnMismatch::Round)
+            matches!(
+                policy,
+                OnMismatch::Stop | OnMismatch::Widen | OnMismatch::Round
+            )
         });
         if columns.is_empty() {
             return Ok(false);

@@ -13,6 +13,7 @@ use super::schema::successors_in;
 use super::steps::{HistoryEnd, Plan, SchemaStep, TablePlan, TableWrite, ViewStep, Watermark};
 use crate::convert::expressions::name_taken;
 use crate::state::mapper::Successors;
+use crate::state::stopped::StopCause;
 
 /// Says where the mappings and histories are that must reach another version without its commits.
 #[derive(Clone, Copy)]
@@ -40,6 +41,7 @@ impl Planner<'_> {
         at: Version,
         jump: Option<Jump>,
         on_failure: OnFailedMapping,
+        failed_mappings: &FailedMappings,
     ) -> Result<Plan<'static>> {
         let mut history_ends = Vec::new();
         if let Some(jump) = jump {
@@ -49,12 +51,7 @@ impl Planner<'_> {
             }
         }
         self.update_lineage(at)?;
-        self.load_all(
-            at,
-            ReloadReason::NewTable,
-            &FailedMappings::new(),
-            on_failure,
-        )?;
+        self.load_all(at, ReloadReason::NewTable, failed_mappings, on_failure)?;
 
         let writes = self.load_plans();
         Ok(Plan {
@@ -144,7 +141,7 @@ impl Planner<'_> {
             let mapped = match self.map(&source, None) {
                 Ok(mapped) => mapped,
                 Err(error) if !is_strict && error.stopped_table().is_some() => {
-                    self.stop(&source.name, &error.to_string());
+                    self.stop(&source.name, &StopCause::of(&error));
                     continue;
                 }
                 Err(error) => return Err(error),

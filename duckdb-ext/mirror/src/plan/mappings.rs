@@ -12,6 +12,7 @@ use super::recovery::FailedMappings;
 use super::steps::{Plan, SchemaStep, ViewStep, Watermark};
 use crate::convert::expressions::claim;
 use crate::state::mapper::Mapper;
+use crate::state::stopped::StopCause;
 
 impl Planner<'_> {
     /// Replaces the mappings with the user's, and continues as [`Planner::follow_mapper`] does.
@@ -96,7 +97,7 @@ impl Planner<'_> {
         for table in self.selected_tables(self.before.version)? {
             change.check_revealed(&table)?;
             change.check_history(&table, |history| self.facts.columns(history))?;
-            if has_snapshots && self.before.name_of(&table.name).is_some() {
+            if has_snapshots && self.before.has_rows_of(&table.name) {
                 change.check_snapshots(&table)?;
             }
         }
@@ -118,8 +119,8 @@ impl Planner<'_> {
         let mut to_load = Vec::new();
         for source in sources {
             let key = Name::from(source.name.folded());
-            if let Some(reason) = failed_mappings.get(&key) {
-                self.stop(&source.name, reason);
+            if let Some(cause) = failed_mappings.get(&key) {
+                self.stop(&source.name, cause);
                 continue;
             }
             let Some(reason) = self.reason_to_load(&key, former) else {
@@ -131,7 +132,7 @@ impl Planner<'_> {
                 Ok(mapped) => to_load.push((source, mapped, reason)),
                 Err(error) if is_unchanged && error.stopped_table().is_some() => {
                     if !self.mapper.is_stopped(&key) {
-                        self.stop(&key, &error.to_string());
+                        self.stop(&key, &StopCause::of(&error));
                     }
                 }
                 Err(error) => return Err(error),

@@ -16,6 +16,7 @@ use super::recovery::FailedMappings;
 use super::steps::{Plan, SchemaStep, TablePlan, TableWrite, ViewStep, Watermark};
 use crate::state::MirrorState;
 use crate::state::mapper::{Mapper, Successors};
+use crate::state::stopped::StopCause;
 
 /// Makes one [`Plan`].
 pub(crate) struct Planner<'a> {
@@ -133,25 +134,24 @@ impl<'a> Planner<'a> {
 
     /// Defines a table without a mapping, and claims a name for it.
     pub(super) fn unmapped(&mut self, source: &SourceTable) -> MirrorTable {
-        let reserved = self.facts.target().reserved_names();
-        MirrorTable::of_source(source, self.tables.names(), &reserved)
+        self.facts.target().define(source, self.tables.names())
     }
 
     /// Stops a table that keeps its name in the source.
-    pub(super) fn stop(&mut self, source: &Name, reason: &str) {
+    pub(super) fn stop(&mut self, source: &Name, cause: &StopCause) {
         self.mapper.stop(
             &mut self.tables,
             self.before.version,
             [source, source],
-            reason,
+            cause,
         );
     }
 
     /// Stops the tables whose mappings have failed in an earlier attempt at the transaction.
     pub(super) fn stop_failed(&mut self, failed_mappings: &FailedMappings) {
-        for (source, reason) in failed_mappings {
+        for (source, cause) in failed_mappings {
             if self.tables.position(source).is_some() {
-                self.stop(&source.folded().into(), reason);
+                self.stop(&source.folded().into(), cause);
             }
         }
     }

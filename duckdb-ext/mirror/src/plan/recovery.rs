@@ -4,12 +4,14 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use maniac_model::error::Error;
+use maniac_model::error::{Error, ErrorClass};
 use maniac_model::source::{Commit, split_at_schema_changes};
 use maniac_model::sql::Name;
 
-/// The errors of failed mappings, by the name of the source table after the batch.
-pub(crate) type FailedMappings = BTreeMap<Name, String>;
+use crate::state::stopped::StopCause;
+
+/// The tables that must stop, by their source names after the batch.
+pub(crate) type FailedMappings = BTreeMap<Name, StopCause>;
 
 #[derive(Debug, PartialEq)]
 pub(crate) enum Decision {
@@ -25,7 +27,8 @@ pub(crate) struct Recovery {
     /// batch before it stops a table.
     must_split_first: bool,
     repaired_views: u64,
-    is_alter_refused: bool,
+    /// The attempts that DuckDB has failed for a reason that may be an ALTER statement.
+    suspected_alters: u32,
     drifted: HashSet<Name>,
     failed_mappings: FailedMappings,
 }
@@ -60,15 +63,20 @@ impl Recovery {
             // The error concerns one table's mapping, so the next attempt stops that table.
             (_, Some(table)) => self
                 .failed_mappings
-                .insert(table.into(), error.to_string())
+                .insert(table.into(), StopCause::of(error))
                 .is_none(),
+            // The storage has failed, which says nothing about the plan. The worker repeats it later.
+            (Error::Database { class, .. }, _) if is_environmental(*class) => {
+                self.find_drift(find_drifted)
+            }
             // DuckDB refuses some statements that SQLite allows, such as dropping a column that
             // precedes an indexed one. The affected tables are reloaded instead.
-            (Error::Database { .. }, _) if !self.is_alter_refused && self.drifted.is_empty() => {
-                self.is_alter_refused = self.changes_schema;
-                self.drifted = find_drifted();
-                self.is_alter_refused || !self.drifted.is_empty()
+            (Error::Database { .. }, _) if self.changes_schema && !self.is_alter_refused() => {
+                self.find_drift(find_drifted);
+                self.suspected_alters += 1;
+                true
             }
+            (Error::Database { .. }, _) => self.find_drift(find_drifted),
             _ => false,
         };
         if is_new_finding {
@@ -78,10 +86,20 @@ impl Recovery {
         }
     }
 
+    /// Looks for drifted tables, unless some are known. Returns true if it has found any.
+    fn find_drift(&mut self, find_drifted: impl FnOnce() -> HashSet<Name>) -> bool {
+        if !self.drifted.is_empty() {
+            return false;
+        }
+        self.drifted = find_drifted();
+        !self.drifted.is_empty()
+    }
+
     /// Returns true if DuckDB has refused a statement, so that the applier must reload the tables
     /// with schema changes instead of altering them.
     pub(crate) fn is_alter_refused(&self) -> bool {
-        self.is_alter_refused
+        // A lost connection to a lake's catalog can look like any error, but a refusal recurs.
+        self.suspected_alters >= 2
     }
 
     /// Returns true if the mirror table of this source table must be reloaded.
@@ -97,6 +115,14 @@ impl Recovery {
     pub(crate) fn repaired_views(&self) -> u64 {
         self.repaired_views
     }
+}
+
+/// Returns true for the errors whose cause is outside the statement.
+fn is_environmental(class: ErrorClass) -> bool {
+    matches!(
+        class,
+        ErrorClass::Io | ErrorClass::Interrupt | ErrorClass::OutOfMemory
+    )
 }
 
 /// Splits a failed batch, so that the commits before the failing one can be applied. Returns no
@@ -131,7 +157,7 @@ pub(crate) fn split<'c>(
 mod tests {
     use super::Decision::{Fail, Retry};
     use super::*;
-    use crate::fixtures::{commits, database_error, interrupt_error, mismatch_error};
+    use crate::fixtures::{commits, database_error, interrupt_error, mismatch_error, of_class};
 
     /// Returns the decisions for the same error twice in a row.
     fn twice(recovery: &mut Recovery, error: &Error, drifted: &[&str]) -> [Decision; 2] {
@@ -194,7 +220,20 @@ mod tests {
 
         assert_eq!(run("rr", &[]), ([Fail, Fail], false));
         assert_eq!(run("rr", &["a"]), ([Retry, Fail], false));
-        assert_eq!(run("s", &[]), ([Retry, Fail], true));
+    }
+
+    #[test]
+    fn only_a_recurring_error_of_a_statement_is_a_refused_alter() {
+        let mut recovery = Recovery::new(&commits("s"));
+        let mut decide = |error| {
+            let decision = recovery.decide(&error, false, HashSet::new);
+            (decision, recovery.is_alter_refused())
+        };
+
+        assert_eq!(decide(of_class(ErrorClass::Io)), (Fail, false));
+        assert_eq!(decide(database_error()), (Retry, false));
+        assert_eq!(decide(database_error()), (Retry, true));
+        assert_eq!(decide(database_error()), (Fail, true));
     }
 
     #[test]

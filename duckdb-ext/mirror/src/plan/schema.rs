@@ -23,6 +23,7 @@ use super::planner::{AlteredTable, Planner};
 use super::recovery::{FailedMappings, Recovery};
 use super::steps::SchemaStep;
 use crate::state::mapper::Successors;
+use crate::state::stopped::ErrorView;
 
 /// A table that exists after a commit which has created or changed it.
 struct Redefinition<'c> {
@@ -157,20 +158,57 @@ impl Planner<'_> {
         let Some(SourceTable { name, .. }) = &change.after else {
             return false;
         };
-        let Some(reason) = failed_mappings.get(name) else {
+        let Some(cause) = failed_mappings.get(name) else {
             return false;
         };
         let version = self.before.version;
         match &change.before {
-            Some(before) => self
-                .mapper
-                .stop(&mut self.tables, version, [before, name], reason),
-            None if self.mapper.mappings().get(name).is_some() => self.stop(name, reason),
+            Some(before) => {
+                self.mapper
+                    .stop(&mut self.tables, version, [before, name], cause);
+                if before != name {
+                    self.rename_stopped(before, name);
+                }
+            }
+            None if self.mapper.mappings().get(name).is_some() => self.stop(name, cause),
             // A new table that is held back does not inherit the rows of an earlier table with the
             // same name.
-            None => self.mapper.set_stopped(name, None, reason),
+            None => self.mapper.set_stopped(name, None, cause),
         }
         true
+    }
+
+    /// Gives a stopped table its new source name in the mirror too, which frees the former one.
+    fn rename_stopped(&mut self, before: &Name, after: &Name) {
+        let Some(from) = self.mapper.stopped()[after].table.clone() else {
+            return;
+        };
+        let has_own_name = self.mapper.mapping_of(after).target.is_some();
+        if has_own_name || !self.tables.names().is_free(after) || self.exists_in_target(after) {
+            return;
+        }
+        self.tables.names().keep(after);
+        self.mapper.name_stopped(after, after.clone());
+
+        if let Some(view) = self.mapper.error_views_mut().get_mut(&from) {
+            // The old view is dropped, and its rows stay where they are.
+            let renamed = ErrorView::to_create(view.rows.take());
+            self.mapper.error_views_mut().insert(after.clone(), renamed);
+            self.drop_table(&from);
+            return;
+        }
+        let step = Step::RenameTable {
+            from: from.clone(),
+            to: after.clone(),
+        };
+        let tables = &self.before.tables;
+        let former = tables.position(before).map(|index| &tables[index]);
+        if former.is_some_and(|former| self.supports(&from, former, &step)) {
+            self.tables.names().release(&from);
+            self.schema.push(SchemaStep::Table(step));
+        } else {
+            self.drop_table(&from);
+        }
     }
 
     /// Keeps new or renamed tables from taking the name of another table, such as an ended history.
@@ -262,14 +300,13 @@ impl Planner<'_> {
             steps: Vec::new(),
         });
 
-        let reserved = self.facts.target().reserved_names();
         let mapped = redefinition.mapped.as_ref();
         let alteration = alter::in_place(
             former,
             redefinition.source,
             mapped,
             self.tables.names(),
-            &reserved,
+            self.facts.target(),
         );
         let is_supported = |step| {
             !recovery.is_alter_refused() && self.supports(&altered.stored.name, former, step)

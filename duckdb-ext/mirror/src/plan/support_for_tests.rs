@@ -169,7 +169,7 @@ impl Facts for GivenFacts {
         source: &SourceTable,
         former: Option<&MirrorTable>,
     ) -> Result<MirrorTable> {
-        let mut table = unprojected(mapping, source, former);
+        let mut table = unprojected(&self.target, mapping, source, former);
         let words = mapping.expressions().flat_map(|(_, text)| text.split(' '));
         let read: BTreeSet<Name> = words.map(Name::from).collect();
         let reserved = self.target.reserved_names();
@@ -260,9 +260,12 @@ impl TestMirror {
             },
             errors: Vec::new(),
         };
-        let plan = mirror
-            .planner()
-            .initial_load(Version(1), None, OnFailedMapping::Fail);
+        let plan = mirror.planner().initial_load(
+            Version(1),
+            None,
+            OnFailedMapping::Fail,
+            &Default::default(),
+        );
         mirror.adopt(plan);
         mirror
     }

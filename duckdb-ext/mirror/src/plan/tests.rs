@@ -165,7 +165,7 @@ fn a_mapped_table_follows_its_output_columns() {
         ("columns = ['n']", "t > t(id, n INTEGER, c=?)", ""),
         ("exclude_columns = ['a']", "t > t(id, a, n INTEGER, c)", ""),
         ("rename = { a = 'z' }", "t > t(id, a, n INTEGER, c)", "add t.c"),
-        ("", "t > t(id, A, n INTEGER)", ""),
+        ("", "t > t(id, A, n INTEGER)", "rename t.a to A"),
         ("sort_by = ['n']", "t > t(id, A, n INTEGER)", "rename t.a to A"),
         ("target = 'facts'", "t > v(id, a, n INTEGER, c)", "add facts.c"),
         // A column that is now excluded must leave the files too.
@@ -236,7 +236,8 @@ fn tables_are_created_renamed_and_replaced() {
         (|m| m.options.selection.exclude.push("old_*".into()), "t > old_t(id, a, n INTEGER)", "drop t"),
         (|m| m.facts.can_alter = false, "t > t(id, n INTEGER)", UNSUPPORTED),
         (|m| m.facts.can_alter = false, "t > t(id, a, n INTEGER)", ""),
-        (|m| m.errors.push(database_error()), "t > t(id, n INTEGER)", UNSUPPORTED),
+        (|m| m.errors.push(database_error()), "t > t(id, n INTEGER)", "drop t.a"),
+        (|m| m.errors.extend([database_error(), database_error()]), "t > t(id, n INTEGER)", UNSUPPORTED),
         (|m| m.facts.has_rejects = true, "t > t(id, x, n INTEGER)", "rename t.a to x"),
         (|m| m.facts.has_rejects = true, "t > t(key, a, n INTEGER)", UNSUPPORTED),
         (|m| start_evolution(m, Stage::Building), "t > v(id, a, n INTEGER)",

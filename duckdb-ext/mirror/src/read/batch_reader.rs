@@ -219,12 +219,11 @@ impl BatchReader {
             return Ok(None);
         }
         let head = applier.source().head()?;
-        // Only a schema change in a commit of its own can prove that a column was renamed.
-        if applier.state().mapper.lineage().is_started() {
-            let tables = |at| applier.source().tables(at).ok();
-            if tables(applier.version()) != tables(head) {
-                return Ok(None);
-            }
+        // Only a commit of its own shows a schema change as the rename or the addition that it was.
+        // The commits after the last one are squashed by a later batch.
+        let tables = |at| applier.source().tables(at).ok();
+        if tables(applier.version()) != tables(head) {
+            return Ok(None);
         }
         // After an error, commits are read one by one, so those before the bad one are applied.
         let squashed = match self.try_squash(applier) {

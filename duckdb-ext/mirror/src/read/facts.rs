@@ -64,7 +64,7 @@ impl Facts for MirrorFacts<'_> {
         source: &SourceTable,
         former: Option<&MirrorTable>,
     ) -> Result<MirrorTable> {
-        let mut table = unprojected(mapping, source, former);
+        let mut table = unprojected(self.sink.target(), mapping, source, former);
         project(self.sink.session(), self.sink.target(), mapping, &mut table)?;
         Ok(table)
     }

@@ -14,9 +14,10 @@ use std::sync::Arc;
 use maniac_base::{Version, checksum};
 use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::{Error, Result};
-use maniac_model::schema::{Mapping, MirrorTable, Selection};
+use maniac_model::schema::{Mapping, MirrorTable, Selection, TimeZone};
 use maniac_model::source::Commit;
-use maniac_model::sql::{Name, Sql, literal, sql};
+use maniac_model::sql::{Joined, Name, Sql, ident, literal, sql};
+use maniac_sink::reuse::ColumnDefinition;
 use maniac_sink::{Connection, Operation, Sink, Target, repeat_aborted, state};
 use maniac_sqlite_format::Table;
 use maniac_translate::{Outcome, PLACEHOLDER_COLUMN, Untranslatable, placeholder};
@@ -264,7 +265,9 @@ impl SourceViews {
                 continue;
             }
             view.reason = match self.profiles.translate(&view.sql, &inputs) {
-                Ok(query) => match self.create(sink, state, view, &query) {
+                Ok(query) => match with_instants(sink.connection(), state, query)
+                    .and_then(|query| self.create(sink, state, view, &query))
+                {
                     Ok(()) => None,
                     Err(error) => Some(error.summary()),
                 },
@@ -361,7 +364,7 @@ impl SourceViews {
             .tables
             .iter()
             .map(|table| (&table.source, &table.name));
-        // A stopped table receives no changes but keeps its rows, so it keeps its alias too.
+        // A stopped table keeps its alias, which raises the same error.
         let stopped = state
             .mapper
             .stopped()
@@ -411,9 +414,48 @@ impl SourceViews {
     }
 }
 
+/// Makes the timestamps of a translated query instants, if those of the mirror's tables are.
+fn with_instants(connection: &Connection, state: &MirrorState, query: Sql) -> Result<Sql> {
+    if connection.target.time_zone == TimeZone::None {
+        return Ok(query);
+    }
+    // The query names its tables without their schema, which only a view in that schema supplies.
+    let names = state.tables.iter().map(|table| &table.name);
+    let tables = names
+        .filter(|name| query.contains(&*ident(name)))
+        .map(|name| {
+            sql!(
+                "{} AS (FROM {})",
+                ident(name),
+                connection.target.table(name)
+            )
+        })
+        .joined(", ");
+    let standalone = if tables.is_empty() {
+        query.clone()
+    } else {
+        sql!("WITH {tables} FROM ({query})")
+    };
+
+    let columns = ColumnDefinition::describe(connection, &standalone)?.into_iter();
+    let replaced = columns
+        .filter(|column| column.data_type == "TIMESTAMP")
+        .map(|column| sql!("timezone('UTC', {0}) AS {0}", ident(&column.name)))
+        .joined(", ");
+    if replaced.is_empty() {
+        return Ok(query);
+    }
+    Ok(sql!("SELECT * REPLACE ({replaced}) FROM ({query})"))
+}
+
 /// Returns the mirror of a source table that a view reads, if it shows the table unchanged.
 fn unmapped_mirror_of(state: &MirrorState, definition: &Table) -> Outcome<Arc<MirrorTable>> {
     let name = &definition.name;
+    if state.mapper.is_stopped(name) {
+        return Err(Untranslatable(format!(
+            "it reads {name}, which has stopped"
+        )));
+    }
     let Some(index) = state.tables.position(name) else {
         return Err(Untranslatable(format!(
             "it reads {name}, which the mirror does not have"

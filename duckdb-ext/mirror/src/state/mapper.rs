@@ -18,6 +18,7 @@ use maniac_views::{OLD, SHADOW};
 use serde::{Deserialize, Serialize};
 
 use crate::state::evolution::{Evolution, Stage};
+use crate::state::stopped::{ErrorView, StopCause, StoppedTable};
 
 /// Pairs of source table names: a table, and the table that succeeds it after a schema change.
 pub(crate) type Successors = Vec<(Name, Name)>;
@@ -32,6 +33,9 @@ struct StoredMapper {
     #[serde(skip)]
     mappings: Mappings,
     stopped: BTreeMap<Name, StoppedTable>,
+    /// The views that exist in place of stopped tables, by their names. No planner changes them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    error_views: BTreeMap<Name, ErrorView>,
     #[serde(skip)]
     evolutions: Vec<Evolution>,
     lineage: Lineage,
@@ -56,16 +60,6 @@ pub(crate) struct HistoryGap {
     pub after: u64,
     /// The first version that it has after the gap, or `None` while its table is stopped.
     pub until: Option<u64>,
-}
-
-/// A table that keeps its rows but receives no changes, because its mapping fails or because it
-/// is held back.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct StoppedTable {
-    /// The name in the mirror, if the table exists there.
-    pub table: Option<Name>,
-    /// The explanation, which names the table.
-    pub reason: String,
 }
 
 impl Mapper {
@@ -95,7 +89,20 @@ impl Mapper {
 
     /// Takes over the stopped tables of the mapper that this one replaces, which still exist.
     pub(crate) fn keep_stopped_of(&mut self, former: &Mapper) {
-        self.edit().stopped = former.stopped().clone();
+        let stored = self.edit();
+        stored.stopped = former.stopped().clone();
+        stored.error_views = former.error_views().clone();
+    }
+
+    /// Takes the failed rows, which are not stored, from the mapper that was in memory before.
+    pub(crate) fn keep_failed_rows_of(&mut self, former: &Mapper) {
+        for (source, stopped) in &mut self.edit().stopped {
+            if let Some(known) = former.stopped().get(source)
+                && known.cause.reason == stopped.cause.reason
+            {
+                stopped.cause = known.cause.clone();
+            }
+        }
     }
 
     /// Reads the stored state. Returns `None` if the mirror has never been configured.
@@ -130,7 +137,10 @@ impl Mapper {
 
     /// Returns true if the mirror has never had anything to store here.
     pub(crate) fn is_empty(&self) -> bool {
-        self.mappings().is_empty() && *self.lineage() == Lineage::default() && self.number() == 0
+        self.mappings().is_empty()
+            && *self.lineage() == Lineage::default()
+            && self.number() == 0
+            && self.stopped().is_empty()
     }
 
     /// Returns true if nothing has been modified since `earlier` was cloned from this mapper.
@@ -305,26 +315,22 @@ impl Mapper {
         tables: &mut Tables,
         version: Version,
         [before, after]: [&Name; 2],
-        reason: &str,
+        cause: &StopCause,
     ) {
         let stopped_name = self.take_stopped(before);
         self.open_gap(after, version);
         let live_name = tables.take(before).map(|table| table.name.clone());
-        self.set_stopped(after, live_name.or(stopped_name), reason);
+        self.set_stopped(after, live_name.or(stopped_name), cause);
     }
 
     /// Records that a source table has stopped. `table` is its name in the mirror, if it exists
     /// there.
-    pub(crate) fn set_stopped(&mut self, source: &Name, table: Option<Name>, reason: &str) {
-        tracing::error!(
-            table = source.as_str(),
-            "stopping a table; maniac_status has the reason"
-        );
+    pub(crate) fn set_stopped(&mut self, source: &Name, table: Option<Name>, cause: &StopCause) {
         self.edit().stopped.insert(
             source.folded().into(),
             StoppedTable {
                 table,
-                reason: reason.to_string(),
+                cause: cause.clone(),
             },
         );
     }
@@ -344,6 +350,26 @@ impl Mapper {
                 tables.names().keep(name);
             }
         }
+        for view in self.error_views().values() {
+            if let Some(rows) = &view.rows {
+                tables.names().keep(rows);
+            }
+        }
+    }
+
+    /// Sets the name that a stopped table has in the mirror.
+    pub(crate) fn name_stopped(&mut self, source: &Name, name: Name) {
+        if let Some(stopped) = self.edit().stopped.get_mut(source) {
+            stopped.table = Some(name);
+        }
+    }
+
+    pub(crate) fn error_views(&self) -> &BTreeMap<Name, ErrorView> {
+        &self.0.error_views
+    }
+
+    pub(crate) fn error_views_mut(&mut self) -> &mut BTreeMap<Name, ErrorView> {
+        &mut self.edit().error_views
     }
 
     pub(crate) fn has_histories(&self) -> bool {
@@ -404,6 +430,13 @@ impl Mapper {
             after: after.0,
             until: None,
         });
+    }
+
+    /// Returns the last version that an interrupted history has.
+    pub(crate) fn interrupted_after(&self, history: &Name) -> Option<Version> {
+        let mut gaps = self.gaps().iter();
+        let open = gaps.find(|gap| gap.history == *history && gap.until.is_none())?;
+        Some(Version(open.after))
     }
 
     /// Records that a history continues at a version, or begins there if it `is_new`.

@@ -4,6 +4,7 @@ pub(crate) mod evolution;
 pub(crate) mod mapper;
 pub(crate) mod record_file;
 pub(crate) mod reloads;
+pub(crate) mod stopped;
 
 use maniac_base::Version;
 use maniac_model::error::{Error, Result};
@@ -15,6 +16,7 @@ use maniac_views::MaterializedViews;
 use crate::convert::expressions::project;
 use crate::state::mapper::Mapper;
 use crate::state::reloads::Reloads;
+use crate::state::stopped::StopCause;
 
 /// A column whose type or name in the mirror differs from its declaration in the source.
 #[derive(Clone, Debug, PartialEq)]
@@ -74,9 +76,9 @@ impl MirrorState {
             // `project` resolves the mapping against the table, and sets its projection.
             match project(session, target, mapping, self.tables.table(index)) {
                 Err(error @ Error::Mapping { .. }) => {
-                    let reason = error.to_string();
+                    let cause = StopCause::of(&error);
                     self.mapper
-                        .stop(&mut self.tables, self.version, [&source, &source], &reason)
+                        .stop(&mut self.tables, self.version, [&source, &source], &cause)
                 }
                 outcome => outcome?,
             }
@@ -102,6 +104,15 @@ impl MirrorState {
         }
         let stopped = self.mapper.stopped().get(table)?;
         stopped.table.clone()
+    }
+
+    /// Returns true if the mirror has loaded a source table, which may have stopped since.
+    pub(crate) fn has_rows_of(&self, table: &Name) -> bool {
+        let Some(name) = self.name_of(table) else {
+            return false;
+        };
+        let view = self.mapper.error_views().get(&name);
+        view.is_none_or(|view| view.rows.is_some())
     }
 
     pub(crate) fn history_names(&self) -> Vec<Name> {
@@ -172,13 +183,13 @@ mod tests {
             &mut working.tables,
             Version(1),
             [&"sales".into(), &"sales".into()],
-            "a column is missing",
+            &StopCause::of(&Error::input("a column is missing")),
         );
         working.mapper.stop(
             &mut working.tables,
             Version(1),
             [&"SALES".into(), &"Orders".into()],
-            "a column is missing",
+            &StopCause::of(&Error::input("a column is missing")),
         );
 
         assert!(working.tables.is_empty());

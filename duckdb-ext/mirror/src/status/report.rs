@@ -19,8 +19,8 @@ use crate::execute::copy::CopyProgress;
 use crate::execute::stats::WriteStats;
 use crate::source_views::SourceView;
 use crate::state::AlteredColumn;
-use crate::state::mapper::StoppedTable;
 use crate::state::reloads::Reloads;
+use crate::state::stopped::StoppedTable;
 use crate::status::warnings::{self, Warning};
 
 /// The state of a mirror. The variant names are visible in SQL.
@@ -111,8 +111,6 @@ pub struct Report {
     pub altered_columns: Vec<AlteredColumn>,
     /// What the readers of the tables must know, in order of the tables' names.
     pub warnings: Vec<Warning>,
-    /// One of the columns that hold timestamps without a zone, as `table.column`, if there are any.
-    pub timestamp_column: Option<String>,
     /// Increases whenever the mirror's tables or columns may have changed.
     pub(crate) table_changes: u64,
     /// The source's views.
@@ -291,26 +289,57 @@ impl Report {
             .reduce(|all, message| all + "; " + &message)
     }
 
-    /// Checks that all tables receive changes.
+    /// Checks that all tables and materialized views receive changes.
     ///
     /// # Errors
-    /// Returns `Input` with the name of each stopped table, and the reason.
+    /// Returns `Input` with the name of each stopped table or view, and the reason.
     pub fn check_tables(&self) -> Result<(), Error> {
-        match self.stop_reasons() {
-            None => Ok(()),
-            Some(reasons) => Err(Error::input(format!(
-                "a table has stopped, and lacks later commits: {reasons}. A table restarts when its mapping is \
-                 corrected, with maniac_map or in the configuration"
-            ))),
+        const MAX_SHOWN_CAUSES: usize = 5;
+
+        let causes = Vec::from_iter(self.stopped.values().map(|table| &table.cause));
+        if !causes.is_empty() {
+            let shown = causes.iter().take(MAX_SHOWN_CAUSES);
+            let reasons = Vec::from_iter(shown.map(|cause| cause.with_values()));
+            let mut message = format!(
+                "a table has stopped, and lacks later commits: {}",
+                reasons.join("; ")
+            );
+            if causes.len() > MAX_SHOWN_CAUSES {
+                let count = causes.len();
+                message += &format!(". maniac_status() lists all {count} stopped tables");
+            }
+            // The error of a row has its own remedy.
+            if causes.iter().any(|cause| cause.row.is_none()) {
+                message += ". A table restarts when its mapping is corrected, with maniac_map or in the \
+                            configuration";
+            }
+            return Err(Error::input(message));
         }
+        let views = self.stopped_views();
+        let reasons = Vec::from_iter(views.map(|view| format!("{}: {}", view.name, view.reason)));
+        if reasons.is_empty() {
+            return Ok(());
+        }
+        Err(Error::input(format!(
+            "a view has stopped: {}. It restarts when its rows or its query are corrected, and \
+             maniac_view_drop removes it",
+            reasons.join("; ")
+        )))
     }
 
-    /// Returns why the stopped tables have stopped, if there are any. Each reason names its table.
+    /// Returns the materialized views that have stopped.
+    pub fn stopped_views(&self) -> impl Iterator<Item = &MaterializedView> {
+        let views = self.materialized_views.iter();
+        views.filter(|view| view.has_stopped)
+    }
+
+    /// Returns why the stopped tables have stopped, if there are any. Each reason names its table, and
+    /// has no value of a row.
     pub fn stop_reasons(&self) -> Option<String> {
         let reasons: Vec<&str> = self
             .stopped
             .values()
-            .map(|table| table.reason.as_str())
+            .map(|table| table.cause.reason.as_str())
             .collect();
         if reasons.is_empty() {
             return None;
@@ -378,10 +407,8 @@ pub fn report_tables(applier: &Applier) -> impl FnOnce(&mut Report) + use<> {
     let lineage = Arc::new(mapper.lineage().clone());
     let reloads = applier.state().reloads.clone();
     let warnings = warnings::collect(applier);
-    let timestamp_column = warnings::first_timestamp_column(applier);
     move |report| {
         report.warnings = warnings;
-        report.timestamp_column = timestamp_column;
         report.table_changes += 1;
         TABLE_CHANGES.fetch_add(1, Ordering::SeqCst);
         report.altered_columns = altered_columns;

@@ -122,20 +122,6 @@ fn waits(mirror: &str, kind: &str, name: &str) -> String {
     )
 }
 
-/// Returns the first output column that holds timestamps without a zone, as `table.column`.
-/// Whether that deserves a warning depends on the reader's time zone, which a mirror does not know.
-pub(crate) fn first_timestamp_column(applier: &Applier) -> Option<String> {
-    const TYPES: [&str; 4] = ["TIMESTAMP", "TIMESTAMP_S", "TIMESTAMP_MS", "TIMESTAMP_NS"];
-    for table in applier.state().tables.iter() {
-        for (column, data_type) in table.output_columns() {
-            if TYPES.iter().any(|name| data_type == *name) {
-                return Some(format!("{}.{column}", table.name));
-            }
-        }
-    }
-    None
-}
-
 /// Returns what a reader must know about a column. Each text continues a sentence that names it.
 fn facts(table: &MirrorTable, column: &MirrorColumn, has_rejects: bool) -> Vec<String> {
     // A mapping may omit the column, or replace it by a value of another type.
@@ -147,8 +133,7 @@ fn facts(table: &MirrorTable, column: &MirrorColumn, has_rejects: bool) -> Vec<S
     };
 
     let mut facts = Vec::new();
-    // `narrower` lists the earlier types of a column that was widened.
-    if column.column_type == ColumnType::Varchar && !column.narrower.is_empty() && is_output() {
+    if column.has_become_text() && is_output() {
         facts.push(
             "has become VARCHAR to hold all its values, so it compares and sorts as text".into(),
         );
@@ -160,7 +145,7 @@ fn facts(table: &MirrorTable, column: &MirrorColumn, has_rejects: bool) -> Vec<S
         ));
     }
     if column.has_numeric_times {
-        let fact = if column.column_type == ColumnType::CoreDataTime {
+        let fact = if column.column_type.without_zone() == ColumnType::CoreDataTime {
             "has times that are read from numbers, as Core Data's seconds since 2001"
         } else {
             "has times that are read from numbers, as seconds since 1970 or as Julian days"

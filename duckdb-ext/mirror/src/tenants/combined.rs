@@ -28,8 +28,6 @@ pub(crate) struct Member {
     /// Differs from its earlier value if the tenant's tables or columns may have changed.
     pub revision: (u64, u64),
     pub applied: Version,
-    /// The names of its stopped tables.
-    pub stopped_tables: Vec<Name>,
 }
 
 /// A member's tables, as they were read.
@@ -262,17 +260,9 @@ impl CombinedViews {
 
         let mut queries = BTreeMap::new();
         for (name, inputs) in inputs {
-            // A failed tenant, or one whose table has stopped, gets an input that fails each query
-            // whose filter does not exclude that tenant.
-            let failed = self
-                .failed
-                .iter()
-                .map(|tenant| refusal(tenant, "maniac_attach_all attaches it again"));
-            let stopped = members
-                .iter()
-                .filter(|member| member.stopped_tables.contains(name))
-                .map(|member| refusal(&member.tenant, "how to restart its stopped table"));
-            let query = self.union(&inputs, failed.chain(stopped).collect(), watched);
+            // A stopped table fails by itself, but a failed tenant needs an input that does so.
+            let refusals = self.failed.iter().map(|tenant| refusal(tenant));
+            let query = self.union(&inputs, refusals.collect(), watched);
             queries.insert(name.clone(), query);
         }
         queries
@@ -380,12 +370,13 @@ fn existing_views(session: &Session, target: &Target) -> Result<Vec<String>> {
 }
 
 /// Returns an input of the union that fails every query which would read a failed tenant. DuckDB
-/// removes the input if the query's filter excludes that tenant. `advice` completes the message.
-fn refusal(tenant: &str, advice: &str) -> Sql {
+/// removes the input if the query's filter excludes that tenant.
+fn refusal(tenant: &str) -> Sql {
     let tenant_literal = literal(tenant);
     let message = literal(&format!(
         "the answer would lack current rows of the tenant {tenant}: maniac_tenants() shows why, and \
-         {advice}. To query the others, add WHERE {TENANT_COLUMN} <> {tenant_literal}"
+         maniac_attach_all attaches it again. To query the others, add \
+         WHERE {TENANT_COLUMN} <> {tenant_literal}"
     ));
     sql!("SELECT {tenant_literal} AS {TENANT_COLUMN} FROM range(1) WHERE error({message})")
 }

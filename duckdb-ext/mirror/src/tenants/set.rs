@@ -514,7 +514,6 @@ impl TenantSet {
                 target,
                 revision: (tenant.attempt, table_changes),
                 applied,
-                stopped_tables: mirror.stopped_tables(),
             })
         };
         inner.tenants.iter().filter_map(member).collect()

@@ -83,6 +83,9 @@ impl BoundQuery for PastQuery {
             if widened {
                 continue;
             }
+            for table in &read {
+                table.check_expressions(&session)?;
+            }
 
             if let Ok(answer) = &mut answer {
                 // DuckDB names a computed column after its expression, so put the table's name back

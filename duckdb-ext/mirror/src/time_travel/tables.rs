@@ -15,6 +15,7 @@ use maniac_sink::{Target, state};
 use parking_lot::Mutex;
 
 use crate::convert::expressions::form;
+use crate::convert::transform::Failure;
 use crate::execute::copy::{CopyJob, widen};
 use crate::mirror::Mirror;
 use crate::time_travel::history;
@@ -55,6 +56,17 @@ impl PastTable {
         self.reads.lock().push(job.clone());
         Ok(job)
     }
+
+    /// Fails if an expression of the mapping fails on a row, unless the policy accepts that.
+    pub(crate) fn check_expressions(&self, session: &Session) -> Result<()> {
+        if !matches!(self.on_mismatch, OnMismatch::Stop | OnMismatch::Error) {
+            return Ok(());
+        }
+        match Failure::find(session, &self.table, &|| Ok(self.read()?.register(session)))? {
+            Some(failure) => failure.check(&self.table, self.on_mismatch),
+            None => Ok(()),
+        }
+    }
 }
 
 impl PastTables {
@@ -66,7 +78,6 @@ impl PastTables {
         let report = mirror.report();
         let state = state::read(session, target)?;
         let current_tables = state::read_tables(session, target)?;
-        let reserved = target.reserved_names();
         let mut tables = Tables::default();
         let mut chosen: Vec<_> = source
             .tables(at)?
@@ -111,7 +122,7 @@ impl PastTables {
                 Ok(Some(mapped)) => mapped,
                 // The table has no mapping.
                 Ok(None) => {
-                    let mut past = MirrorTable::of_source(table, &mut Names::default(), &reserved);
+                    let mut past = target.define(table, &mut Names::default());
                     if let Some(former) = former {
                         keep_widened(former, &mut past);
                     }

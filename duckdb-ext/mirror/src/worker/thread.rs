@@ -587,6 +587,8 @@ impl Worker {
         self.with_duckdb(|pipeline| pipeline.applier.reconcile())?;
         if self.pipeline.applier.next_refresh() == Some(Duration::ZERO) {
             self.with_duckdb(|pipeline| pipeline.applier.refresh())?;
+            let source_views = self.pipeline.applier.source_views().list();
+            self.mirror.update(|report| report.views = source_views);
             self.mirror.update(report_tables(&self.pipeline.applier));
             report_views(&self.mirror, &self.pipeline.applier);
         }

@@ -11,7 +11,7 @@ use std::fmt;
 use toml::{Table, Value};
 
 use super::options::{Maintenance, Mode, OptionError, Options, Tiers};
-use crate::schema::OnMismatch;
+use crate::schema::{OnMismatch, TimeZone};
 
 /// An option's section and name.
 type Key = (String, String);
@@ -126,6 +126,7 @@ impl Options {
     pub fn with_defaults(&self) -> Options {
         let mut defaults = Options::default();
         defaults.mirror.on_mismatch = Some(OnMismatch::default());
+        defaults.mirror.time_zone = Some(TimeZone::default());
         defaults.ingestion.mode = Some(Mode::MicroBatch);
         defaults.ingestion.batch_size = Some(self.batch_size());
         self.or(&defaults)

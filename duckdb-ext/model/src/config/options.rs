@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::interval::Interval;
-use crate::schema::{OnMismatch, Pairs, Selection};
+use crate::schema::{OnMismatch, Pairs, Selection, TimeZone};
 
 const DEFAULT_BATCH_SIZE: u32 = 1000;
 /// A batch in a lake costs much, however small it is, so its interval should end it.
@@ -82,8 +82,12 @@ pub struct MirrorSection {
     /// Whether a new mirror of an encrypted store may write to a database file or a lake that is not
     /// encrypted. The default is `false`.
     pub allow_plaintext: Option<bool>,
-    /// What becomes of a value that does not fit its column's type. The default is `widen`.
+    /// What becomes of a value that does not fit its column's type. The default is `stop`.
     pub on_mismatch: Option<OnMismatch>,
+    /// The zone of the timestamps that have no offset in SQLite. A new mirror with such columns
+    /// needs this option, unless the calling session is in UTC, where the default is `none`. To
+    /// change it later, add `resync := true`.
+    pub time_zone: Option<TimeZone>,
     /// Whether the mirror answers the queries that SQLite connections route to it. The default is
     /// `false`. A tenant cannot have this option.
     pub routing: Option<bool>,

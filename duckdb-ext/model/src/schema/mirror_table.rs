@@ -5,7 +5,7 @@ use std::sync::Arc;
 use maniac_base::JsonObject;
 
 use super::mapping::History;
-use super::{ColumnType, Fitted, KEY_COLUMN, Names, Projection};
+use super::{ColumnType, Fitted, KEY_COLUMN, Names, Projection, TimeZone};
 use crate::source::{BorrowedValue, SourceTable};
 use crate::sql::{Joined, Name, Sql, ident, sql};
 
@@ -89,7 +89,17 @@ impl MirrorColumn {
 
     /// Returns true if the values decide the type, because the declaration names none.
     pub fn is_inferred(&self) -> bool {
-        *self.narrower.first().unwrap_or(&self.column_type) == ColumnType::Untyped
+        self.first_type() == ColumnType::Untyped
+    }
+
+    /// Returns the type that the column had before any widening.
+    pub fn first_type(&self) -> ColumnType {
+        *self.narrower.first().unwrap_or(&self.column_type)
+    }
+
+    /// Returns true if the column has been widened to a text.
+    pub fn has_become_text(&self) -> bool {
+        self.column_type.physical() == ColumnType::Varchar && !self.narrower.is_empty()
     }
 
     /// Formats the earlier and current types, as in `BIGINT -> DOUBLE`.
@@ -178,6 +188,15 @@ impl MirrorTable {
             key_is_rowid: table.key_is_rowid,
             projection: None,
         }
+    }
+
+    /// Gives the timestamps of a new definition the type that a mirror with this zone has for them.
+    #[must_use]
+    pub fn in_zone(mut self, zone: TimeZone) -> MirrorTable {
+        for column in &mut self.columns {
+            column.column_type = zone.apply(column.column_type);
+        }
+        self
     }
 
     /// Returns the names and types of the output columns.

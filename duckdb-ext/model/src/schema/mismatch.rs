@@ -11,12 +11,18 @@ use super::decimal::Decimal;
 use super::{ColumnType, MirrorColumn, MirrorTable};
 use crate::source::BorrowedValue as Value;
 
+/// The names of other types than numbers, which may occur in a declaration that has `INT`.
+const NO_NUMBERS: [&str; 5] = ["TEXT", "CHAR", "CLOB", "BLOB", "INTERVAL"];
+
 /// The policy for a value that its mirror column cannot hold.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum OnMismatch {
-    /// The column is widened, except that an empty text among numbers is rejected.
+    /// The column is widened, unless its numbers would become texts. Then its table stops, and so
+    /// it does if an expression fails. An empty text among numbers or times is rejected.
     #[default]
+    Stop,
+    /// The column is widened, also to a text. An empty text among numbers or times is rejected.
     Widen,
     /// The mirror stops before the transaction.
     Error,
@@ -44,14 +50,22 @@ impl OnMismatch {
         let is_rejected = match self.of(column) {
             OnMismatch::Null => true,
             OnMismatch::Error => false,
-            // `sqlite3` imports an empty cell as an empty text, which must not make numbers texts.
-            OnMismatch::Widen | OnMismatch::Round => {
-                // The first type is the one that the column had before any widening.
-                let first_type = column.narrower.first().unwrap_or(&column.column_type);
-                is_empty_text(value) && first_type.is_number()
+            // `sqlite3` imports an empty cell as an empty text, which must not make a column a text.
+            OnMismatch::Stop | OnMismatch::Widen | OnMismatch::Round => {
+                let first = column.first_type();
+                let is_time = first.is_temporal() || first == ColumnType::Time;
+                is_empty_text(value) && (first.is_number() || is_time)
             }
         };
         is_rejected && !table.in_key(index)
+    }
+
+    /// Returns true if the column's table must stop before a number in it becomes a text.
+    pub fn keeps_numbers(self, column: &MirrorColumn) -> bool {
+        // SQLite gives a declaration such as INTEGER_OR_TEXT an integer's affinity, but it allows texts.
+        let declared = column.declared.to_ascii_uppercase();
+        let allows_texts = NO_NUMBERS.iter().any(|name| declared.contains(name));
+        self == OnMismatch::Stop && column.first_type().is_number() && !allows_texts
     }
 
     /// Returns the scale to which the column's values are rounded, if they are.
@@ -87,6 +101,7 @@ impl OnMismatch {
 impl fmt::Display for OnMismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
+            OnMismatch::Stop => "stop",
             OnMismatch::Widen => "widen",
             OnMismatch::Error => "error",
             OnMismatch::Round => "round",
@@ -101,6 +116,7 @@ impl FromStr for OnMismatch {
 
     fn from_str(text: &str) -> Result<Self, ()> {
         [
+            OnMismatch::Stop,
             OnMismatch::Widen,
             OnMismatch::Error,
             OnMismatch::Round,

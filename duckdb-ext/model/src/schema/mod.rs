@@ -27,6 +27,7 @@ mod selection;
 mod step;
 mod tables;
 mod time_format;
+mod time_zone;
 mod widen;
 
 pub use convert::{
@@ -52,4 +53,5 @@ pub use selection::Selection;
 pub use step::{Step, keep_widened, renew};
 pub use tables::Tables;
 pub use time_format::TimeFormat;
+pub use time_zone::TimeZone;
 pub use widen::ValueProfile;

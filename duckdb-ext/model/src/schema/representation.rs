@@ -118,9 +118,9 @@ impl ColumnProfile {
             T::Varchar => vec![R::Text, R::Integer, R::Real, R::Numeric],
             T::Untyped | T::Json | T::Uuid | T::Time => vec![R::Text],
             T::Blob | T::Wkb => vec![R::Blob],
-            T::Vector(_) | T::CoreDataTime => Vec::new(),
+            T::Vector(_) | T::CoreDataTime | T::CoreDataTimeTz => Vec::new(),
             T::Date => vec![R::Time(TimeFormat::DATE)],
-            T::Timestamp => TimeFormat::all()
+            T::Timestamp | T::TimestampTz => TimeFormat::all()
                 .map(R::Time)
                 .chain([R::Instant, R::UnixSeconds])
                 .collect(),

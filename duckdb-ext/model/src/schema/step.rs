@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use super::{MirrorColumn, MirrorTable, Names, Tables};
+use super::{MirrorColumn, MirrorTable, Tables};
 use crate::source::{SourceTable, Value};
 use crate::sql::Name;
 
@@ -67,7 +67,11 @@ impl Step {
 
 /// Redefines the tables whose columns differ from the source's, and returns their source names.
 /// That happens if another client has changed the stored column metadata, or after an upgrade.
-pub fn renew(tables: &mut Tables, sources: &[SourceTable], reserved: &Names) -> HashSet<Name> {
+pub fn renew(
+    tables: &mut Tables,
+    sources: &[SourceTable],
+    define: impl Fn(&SourceTable) -> MirrorTable,
+) -> HashSet<Name> {
     let mut renewed = HashSet::new();
     for source in sources {
         // A source table that the mirror does not have is skipped.
@@ -87,8 +91,7 @@ pub fn renew(tables: &mut Tables, sources: &[SourceTable], reserved: &Names) -> 
         {
             continue;
         }
-        // The table keeps its name in the mirror, so it claims one only from a throwaway set.
-        let mut fresh = MirrorTable::of_source(source, &mut Names::default(), reserved);
+        let mut fresh = define(source);
         keep_widened(table, &mut fresh);
         fresh.name.clone_from(&table.name);
         renewed.insert(fresh.source.clone());

@@ -64,7 +64,7 @@ impl ValueProfile {
     /// rounded.
     pub fn of(column: ColumnType, rounded: Option<u32>) -> ValueProfile {
         use ColumnType as T;
-        let family = match column {
+        let family = match column.without_zone() {
             T::Boolean | T::BigInt | T::Double | T::HugeInt | T::Decimal { .. } => Family::Numbers,
             T::Time | T::Timestamp | T::CoreDataTime | T::Untyped | T::Blob | T::Uuid => {
                 Family::Numbers

@@ -54,6 +54,11 @@ pub fn is_reusable(connection: &Connection, table: &str) -> Result<bool> {
     if !connection.target.is_lake() || !connection.has_table(table) {
         return Ok(false);
     }
+    has_deletable_rows(connection, table)
+}
+
+/// Like [`is_reusable`], for the table that has this name in the committed catalog.
+pub(super) fn has_deletable_rows(connection: &Connection, table: &str) -> Result<bool> {
     // Only a connection to a lake has a `Continuity`, which knows the lake's files.
     let Some(continuity) = &connection.continuity else {
         return Ok(false);

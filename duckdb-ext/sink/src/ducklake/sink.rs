@@ -3,7 +3,7 @@
 //! A table that a transaction retires and creates again is emptied and reused, so that DuckLake's
 //! change feed continues.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::fs::File;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use super::connection::LakeConnection;
 use super::erasure;
 use super::layout::{self, has_partitions, partitioned_tables};
 use super::maintenance::{self, MaintenanceState};
-use super::reuse::{ColumnDefinition, clear_table, is_reusable};
+use super::reuse::{ColumnDefinition, clear_table, has_deletable_rows};
 use super::{process_lock, settings};
 use crate::forking::{OverlayCheck, SharedTables};
 use crate::netting::{Net, NetTable};
@@ -23,7 +23,6 @@ use crate::ranges::{Ranges, rowid};
 use crate::state::{self, VersionChange};
 use crate::tiered::TierLink;
 use crate::upsert::{self, Outcome, Search};
-use crate::workarounds::placeholders;
 use crate::{
     Batch, Changes, Connection, Drift, Locators, MaintenanceRequest, MaintenanceSettings, OldRows,
     Operation, Sharing, Sink, StepReport, Storage, TransactionEnd,
@@ -49,8 +48,8 @@ pub struct DuckLakeSink {
     /// The value of `shared` to restore on rollback.
     shared_before: SharedTables,
     last_check: Option<Instant>,
-    /// The tables into which the last transaction wrote a text that may have broken its commit.
-    with_placeholders: HashSet<Name>,
+    /// The committed names of the tables that the current transaction has renamed.
+    committed_names: HashMap<Name, Name>,
     /// The tables that the current transaction drops, unless it creates them again.
     retired: Vec<Name>,
     /// The reused tables whose partitions the current transaction removes when it commits.
@@ -75,7 +74,7 @@ impl DuckLakeSink {
             shared: SharedTables::default(),
             shared_before: SharedTables::default(),
             last_check: None,
-            with_placeholders: HashSet::new(),
+            committed_names: HashMap::new(),
             retired: Vec::new(),
             losing_partitions: Vec::new(),
             postponed_deletions: Vec::new(),
@@ -87,6 +86,11 @@ impl DuckLakeSink {
 
     fn is_tiered(&self) -> bool {
         self.maintenance.link.is_some()
+    }
+
+    /// Returns the name under which the lake's catalog lists a table until the transaction commits.
+    fn committed_name<'n>(&'n self, table: &'n Name) -> &'n Name {
+        self.committed_names.get(table).unwrap_or(table)
     }
 
     /// Creates an empty table with the columns and the layout of `table`, or empties a retired one.
@@ -120,7 +124,9 @@ impl DuckLakeSink {
         }
         // DuckLake cannot insert into a table whose partitions the transaction has removed.
         // They stay until the commit, so the columns that they may use must stay too.
-        if !has_partitions(layout) && partitioned_tables(connection)?.contains(&table.name) {
+        if !has_partitions(layout)
+            && partitioned_tables(connection)?.contains(self.committed_name(&table.name))
+        {
             let present =
                 ColumnDefinition::describe(connection, &connection.target.table(&table.name))?;
             if !columns.starts_with(&present) {
@@ -160,10 +166,6 @@ impl DuckLakeSink {
         changes: &NetTable,
         delete: DeleteKeys<'_>,
     ) -> Result<Outcome> {
-        // A text with a placeholder may break the commit, so its table is remembered.
-        if placeholders::may_break_commit(changes) {
-            self.with_placeholders.insert(table.name.clone());
-        }
         self.has_deleted |= changes.deleted() > 0;
         let connection = &self.lake.connection;
         // This saves the old rows for the table's forks. It returns an outcome only for an overlay,
@@ -223,7 +225,12 @@ impl DuckLakeSink {
             // A drop is postponed, because the transaction may create the table again.
             Step::Drop { table } => return self.retire_table(table, OldRows::Valid),
             // A retired table may still occupy the new name.
-            Step::RenameTable { to, .. } => self.release_name(to)?,
+            Step::RenameTable { from, to } => {
+                self.release_name(to)?;
+                let committed = self.committed_names.remove(from);
+                let committed = committed.unwrap_or_else(|| from.clone());
+                self.committed_names.insert(to.clone(), committed);
+            }
             _ => {}
         }
         self.shared.alter(&self.lake.connection, step)
@@ -232,6 +239,7 @@ impl DuckLakeSink {
     fn drop_table(&mut self, table: &Name, rows: OldRows) -> Result<()> {
         self.retired.retain(|name| name != table);
         self.losing_partitions.retain(|name| name != table);
+        self.committed_names.remove(table);
         self.shared.drop_table(&self.lake.connection, table, rows)
     }
 
@@ -240,7 +248,8 @@ impl DuckLakeSink {
         // Deletions that earlier pieces have postponed are void once the table's rows are replaced.
         self.postponed_deletions.clear();
         // An overlay is a view, and a table with missing files or inlined rows cannot be emptied.
-        if self.shared.is_overlay(table) || !is_reusable(connection, table)? {
+        let is_table = !self.shared.is_overlay(table) && connection.has_table(table);
+        if !is_table || !has_deletable_rows(connection, self.committed_name(table))? {
             return self.drop_table(table, rows);
         }
         // The forks must stop reading the table, whose rows are about to be replaced.
@@ -507,8 +516,7 @@ impl Sink for DuckLakeSink {
     }
 
     fn is_intact(&self, table: &MirrorTable) -> bool {
-        !self.with_placeholders.contains(&table.name)
-            && self.shared.is_intact(&self.lake.connection, table)
+        self.shared.is_intact(&self.lake.connection, table)
     }
 
     fn advise(&mut self, table: &MirrorTable, _: &NetTable) -> Result<Option<ReloadReason>> {
@@ -533,7 +541,7 @@ impl Sink for DuckLakeSink {
 
     fn begin(&mut self) -> Result<()> {
         self.shared_before = self.shared.clone();
-        self.with_placeholders.clear();
+        self.committed_names.clear();
         self.retired.clear();
         self.losing_partitions.clear();
         self.postponed_deletions.clear();
@@ -592,11 +600,6 @@ impl Sink for DuckLakeSink {
             self.shared = std::mem::take(&mut self.shared_before);
         } else if self.has_deleted {
             self.maintenance.deleting_batches += 1;
-        }
-        // A placeholder matters only if it may have made the commit fail.
-        let has_commit_failed = end.is_commit() && ended.is_err();
-        if !has_commit_failed {
-            self.with_placeholders.clear();
         }
         self.maintenance.is_due = true;
 

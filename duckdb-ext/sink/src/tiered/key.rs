@@ -61,7 +61,8 @@ impl TieringKey {
             TieringKey::Time(_) if table.projection.is_some() => None,
             TieringKey::Time(index) => {
                 let column = table.columns.get(index)?.column_type;
-                match (column.physical(), fit(net.value(index)?, column)?.cell()) {
+                let plain = column.without_zone().physical();
+                match (plain, fit(net.value(index)?, column)?.cell()) {
                     (ColumnType::Date, Cell::Integer(days)) => days.checked_mul(DAY_MS),
                     (ColumnType::Timestamp, Cell::Integer(micros)) => Some(micros.div_euclid(1000)),
                     _ => None,

@@ -7,14 +7,14 @@
 //!   prepared_queries   makes prepared queries see new rows
 //!   altered_tables     lets DROP SCHEMA find the tables that the mirror may have altered
 //!   default_order      refuses a setting under which a lake swaps columns
-//!   placeholders       recognizes the texts that break a lake's commit
+//!   placeholders       recognizes the texts that a lake would corrupt
 //!   schema_pin         keeps a lake's cached schema alive during DDL
 //!   sqlite_scans       keeps the readers of a catalog in SQLite from seeing deleted rows
 //! ```
 
 pub(crate) mod altered_tables;
 pub(crate) mod default_order;
-pub(crate) mod placeholders;
+pub mod placeholders;
 pub(crate) mod prepared_queries;
 pub(crate) mod schema_pin;
 pub(crate) mod sqlite_scans;

@@ -23,7 +23,8 @@ use super::plan::{Plan, resume_options};
 use super::shared_resources::SharedResources;
 use super::start::{self, Tenancy};
 use super::stored_set::{self, ExistingSet, KnownSets};
-use crate::functions::{access, tenants, time_zone};
+use crate::functions::time_zone::LocalCall;
+use crate::functions::{access, tenants};
 use crate::instance::Instance;
 
 static PARAMETERS: LazyLock<Vec<Parameter>> =
@@ -46,7 +47,8 @@ fn attach_all(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         ));
     }
     let wait = call.wait();
-    let plan = SetPlan::of_call(instance, call)?;
+    let local_call = LocalCall::of("maniac_attach_all", &call.first, args);
+    let plan = SetPlan::of_call(instance, call, local_call)?;
     instance.shutdown.guard_files()?;
     let attaching = instance.lock_for_attach(&plan.target.schema);
     let set = match instance.tenant_set(&plan.target.schema) {
@@ -56,7 +58,7 @@ fn attach_all(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     drop(attaching);
 
     let Some(wait) = wait else {
-        return Ok(report(args, set));
+        return Ok(Box::new(tenants::rows(&[set])));
     };
     // This scan also brings the replica of a bucket or a cluster up to date.
     set.scan(Scan::Current)?;
@@ -64,14 +66,7 @@ fn attach_all(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let warnings = tenants::finish_overdue_work(&set, wait.timeout);
     tenants::check_stopped_tables(&set).map_err(with_wait_advice)?;
     let warnings = warnings.into_iter().map(Ok);
-    Ok(Box::new(report(args, set).chain(warnings)))
-}
-
-/// Returns a row for each tenant, and one more if the caller's time zone needs a warning.
-fn report(args: &Args, set: Arc<TenantSet>) -> Rows {
-    let warning = time_zone::warning(args, &tenants::mirrors(&set));
-    let warning_row = warning.map(|warning| Ok(tenants::warning_row(&set, warning)));
-    Box::new(tenants::rows(&[set]).chain(warning_row))
+    Ok(Box::new(tenants::rows(&[set]).chain(warnings)))
 }
 
 /// Everything that is needed to start a set of tenants.
@@ -87,7 +82,7 @@ struct SetPlan {
 
 impl SetPlan {
     /// Resolves a call against the set that it resumes, if there is one.
-    fn of_call(instance: &Instance, call: Call) -> Result<SetPlan> {
+    fn of_call(instance: &Instance, call: Call, local_call: Option<LocalCall>) -> Result<SetPlan> {
         let given = call.options();
         let known_sets = KnownSets::read(instance)?;
         let (pattern, mut existing) = known_sets.find(&call, &given)?;
@@ -127,6 +122,13 @@ impl SetPlan {
         options
             .validate_tenants()
             .map_err(|error| call.refusal(&error))?;
+        // Tenants are attached in the background, where no caller could be asked for their zone.
+        if let Some(call) = local_call
+            && existing.is_none()
+            && options.mirror.time_zone.is_none()
+        {
+            return Err(call.refusal("any tenant may have some"));
+        }
         let listing = listing_of(instance, &pattern, &options)?;
         let name = options
             .mirror

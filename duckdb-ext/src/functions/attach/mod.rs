@@ -35,8 +35,9 @@ use self::call::{Call, with_wait_advice};
 use self::plan::Plan;
 use self::start::Loaded;
 use super::progress::ProgressLine;
+use super::time_zone::LocalCall;
 use super::wait_options::WaitOptions;
-use super::{loaded_tables, tiers, time_zone};
+use super::{loaded_tables, tiers};
 use crate::instance::Instance;
 
 static PARAMETERS: LazyLock<Vec<Parameter>> =
@@ -67,7 +68,8 @@ pub(crate) static RESYNC: Function<Instance> = Function {
 };
 
 fn attach(instance: &Arc<Instance>, args: &Args, call: Call) -> Result<Rows> {
-    let plan = Plan::of_call(instance, call)?;
+    let local_call = LocalCall::of("maniac_attach", &call.first, args);
+    let plan = Plan::of_call(instance, call, local_call)?;
     let wait = plan.call.wait();
     instance.shutdown.guard_files()?;
     // The mirror is no tenant, so it gets a thread and a connection of its own.
@@ -90,9 +92,6 @@ fn attach(instance: &Arc<Instance>, args: &Args, call: Call) -> Result<Rows> {
         overdue::begin(mirror);
     }
     let mut rows = caught_up?;
-    if let Some(warning) = time_zone::warning(args, std::slice::from_ref(mirror)) {
-        rows = loaded_tables::with_warning(rows, warning);
-    }
     let Some(wait) = wait else {
         return Ok(rows);
     };

@@ -9,6 +9,7 @@ use maniac_base::{Kind, SourceName};
 use maniac_duckdb_host::Session;
 use maniac_duckdb_host::sessions::Lease;
 use maniac_follow::{default_store, is_plain_file};
+use maniac_mirror::Mirror;
 use maniac_mirror::stored::{find_mirrors, has_tenant_set};
 use maniac_model::config::{Attachment, Interval, Options, Scope, TierRules};
 use maniac_model::error::{Error, Result};
@@ -20,6 +21,7 @@ use maniac_store::Store;
 
 use super::call::Call;
 use super::existing::{Candidate, Existing};
+use crate::functions::time_zone::LocalCall;
 use crate::instance::Instance;
 
 const DEFAULT_BRANCH: &str = "main";
@@ -36,11 +38,17 @@ pub(crate) struct Plan {
     pub target: Target,
     /// The lake of a tiered mirror.
     pub link: Option<Arc<TierLink>>,
+    /// Set if the mirror is new, and the caller is not in UTC and has given no `time_zone`.
+    pub lacks_time_zone: Option<LocalCall>,
 }
 
 impl Plan {
     /// Plans a call of `maniac_attach`, which resumes the mirror that it names if there is one.
-    pub(crate) fn of_call(instance: &Instance, call: Call) -> Result<Plan> {
+    pub(crate) fn of_call(
+        instance: &Instance,
+        call: Call,
+        local_call: Option<LocalCall>,
+    ) -> Result<Plan> {
         let session = instance.sessions.lease()?;
         // List the schemas of newly attached database files now, so that `maniac_status` need not.
         instance.directory.scan_new_files(&session)?;
@@ -70,7 +78,18 @@ impl Plan {
         options.mirror.schema = Some(name);
         options.mirror.branch = Some(branch);
 
+        let base = options.mirror.base_mirror.as_ref();
+        let base = base.and_then(|name| instance.mirror(name).ok());
+        if let Some(base) = &base
+            && existing.is_none()
+        {
+            inherit_time_zone(&mut options, base)?;
+        }
+
         let mut plan = Plan::new(&session, call, source, options, Scope::Mirror)?;
+        if existing.is_none() && base.is_none() && plan.options.mirror.time_zone.is_none() {
+            plan.lacks_time_zone = local_call;
+        }
         // The generation counts the mirror's moves. This fails if the call would move it without
         // `move := true`.
         if let Some(existing) = existing {
@@ -107,8 +126,21 @@ impl Plan {
             attachment,
             target,
             link,
+            lacks_time_zone: None,
         })
     }
+}
+
+/// Gives a new mirror the time zone of the base mirror, whose tables it shares.
+fn inherit_time_zone(options: &mut Options, base: &Mirror) -> Result<()> {
+    let given = options.mirror.time_zone;
+    if given.is_some_and(|zone| zone != base.target.time_zone) {
+        return Err(Error::input(
+            "the mirror that base_mirror := names has another time_zone: leave one of the two out",
+        ));
+    }
+    options.mirror.time_zone = given.or(base.attachment.options.mirror.time_zone);
+    Ok(())
 }
 
 /// Finds the mirror that a call names, by its name or by its source.
@@ -380,10 +412,14 @@ fn resolve_target(
     scope: Scope,
 ) -> Result<(Target, Option<Arc<TierLink>>)> {
     let schema = options.mirror.schema.clone().unwrap_or_default();
-    let find_database = |options: &Options| {
-        // The `None` names no lake. Without `database`, the target is in DuckDB's default database.
-        Target::find(session, None, options.mirror.database.as_deref(), &schema)
+    let time_zone = options.mirror.time_zone.unwrap_or_default();
+    let find = |lake: Option<&str>, database: Option<&str>| -> Result<Target> {
+        let mut target = Target::find(session, lake, database, &schema)?;
+        target.time_zone = time_zone;
+        Ok(target)
     };
+    // The `None` names no lake. Without `database`, the target is in DuckDB's default database.
+    let find_database = |options: &Options| find(None, options.mirror.database.as_deref());
 
     // The named or the default database may itself be a lake.
     let mut database = None;
@@ -407,7 +443,7 @@ fn resolve_target(
         return Ok((target, None));
     }
 
-    let lake = Target::find(session, options.mirror.lake.as_deref(), None, &schema)?;
+    let lake = find(options.mirror.lake.as_deref(), None)?;
     options.mirror.lake = Some(lake.catalog.to_string());
     if !options.is_tiered() {
         return Ok((lake, None));

@@ -69,6 +69,9 @@ pub(crate) fn attach(
         session.set_catalog_cache(Some(tenancy.cache.clone()));
     }
 
+    if let Some(call) = &plan.lacks_time_zone {
+        call.refuse_timestamps(&*source, &plan.options.selection())?;
+    }
     if let Some(file) = &mut plan.call.config {
         file.check(&session, &*source)?;
     }

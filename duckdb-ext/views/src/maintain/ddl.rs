@@ -33,6 +33,8 @@ pub struct MaterializedView {
     pub reason: String,
     /// True if the view is being maintained.
     pub is_live: bool,
+    /// True if the view has failed, as opposed to waiting for a rebuild.
+    pub has_stopped: bool,
     /// The query with qualified table names. Empty if it has no plan.
     pub query: Sql,
     /// The refresh interval, used if the view cannot be maintained incrementally.
@@ -55,6 +57,8 @@ pub struct MaterializedView {
     pub recomputations: u64,
     /// The floating-point columns that may hold sums, whose last digits can differ from DuckDB's.
     pub approximate_columns: Vec<Name>,
+    /// The columns that are compared as texts, because DuckDB takes 30 days for one month.
+    pub interval_columns: Vec<Name>,
 }
 
 impl MaterializedView {
@@ -80,11 +84,10 @@ impl MaterializedView {
                 ident(name)
             )
         };
-        let replaced = self
-            .approximate_columns
-            .iter()
-            .map(approximate)
-            .joined(", ");
+        let as_text = |name: &Name| sql!("{0}::VARCHAR AS {0}", ident(name));
+        let approximated = self.approximate_columns.iter().map(approximate);
+        let texts = self.interval_columns.iter().map(as_text);
+        let replaced = approximated.chain(texts).joined(", ");
         let columns = if replaced.is_empty() {
             Sql::new("*")
         } else {
@@ -154,12 +157,18 @@ impl MaterializedViews {
             _ => Vec::new(),
         };
 
+        let columns = plan.iter().flat_map(|plan| &plan.columns);
+        let intervals = columns.filter(|column| column.has_intervals());
+        let interval_columns = intervals.map(|column| column.name.clone()).collect();
+
         MaterializedView {
             name: view.name.clone(),
             sql: view.sql.clone(),
             class: plan.map(|plan| plan.class),
             reason,
             is_live: view.state == ViewState::Live,
+            has_stopped: matches!(view.state, ViewState::Failed(_) | ViewState::Stopped(_))
+                && !view.is_shadow_or_old(),
             query: plan.map_or(Sql::default(), |plan| plan.query(target)),
             refresh: view.refresh,
             is_deferred: view.is_deferred,
@@ -171,6 +180,7 @@ impl MaterializedViews {
             incremental_updates: view.steps.iter().map(|step| step.incremental_updates).sum(),
             recomputations: view.steps.iter().map(|step| step.recomputations).sum(),
             approximate_columns,
+            interval_columns,
         }
     }
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::catalog::{self, StoredView};
 use super::renames::Renames;
-use super::view::is_shadow_or_old;
+use super::view::{NO_TABLE, is_shadow_or_old};
 use maniac_duckdb_host::Session;
 use maniac_model::error::Result;
 use maniac_model::sql::Name;
@@ -68,6 +68,7 @@ pub fn stored_view_names(session: &Session, target: &Target) -> Result<Vec<Name>
         !is_shadow_or_old(&view.name)
             && view.stopped.is_none()
             && !view.backing_table.is_empty()
+            && view.backing_table != NO_TABLE
             && view.refresh != Some(0)
     });
     Ok(views.map(|view| view.name.into()).collect())

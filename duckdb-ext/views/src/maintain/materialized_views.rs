@@ -14,7 +14,7 @@ use super::resolver::Resolver;
 use super::view::{ALWAYS, View, ViewState};
 use crate::parse::functions::Functions;
 use crate::plan::step_plan::substitute_tables;
-use maniac_base::Version;
+use maniac_base::{Backoff, Version};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{MirrorTable, Tables, VIEWS_TABLE};
 use maniac_model::sql::{Name, Sql, ident, sql};
@@ -345,10 +345,10 @@ impl MaterializedViews {
         Ok(changed)
     }
 
-    /// Drops the tables of a failed view and records the reason. The views that read it fail too.
+    /// Replaces a failed view with an error and records the reason. The views that read it fail too.
     fn stop_view(&mut self, sink: &mut dyn Sink, index: usize, reason: String) -> Result<()> {
         let view = &mut self.list[index];
-        View::drop(view, sink)?;
+        view.replace_with_error(sink, &reason)?;
         view.state = ViewState::Stopped(reason);
         // No change of the mirror tells when an outside input is repaired, so schedule a restart
         // now.
@@ -402,14 +402,14 @@ impl MaterializedViews {
         self.list.iter().filter_map(View::time_to_rebuild).min()
     }
 
-    /// Marks the stopped views whose restart is due for a rebuild.
-    pub fn restart_due(&mut self) {
+    /// Marks those stopped views for a rebuild from whose schedule `take` gets an attempt.
+    pub fn restart(&mut self, take: fn(&mut Backoff) -> bool) {
         for view in self
             .list
             .iter_mut()
             .filter(|view| matches!(view.state, ViewState::Stopped(_)))
         {
-            if view.restart.take_due() {
+            if take(&mut view.restart) {
                 // The views that read a stopped one need plans again.
                 self.needs_replan = true;
                 view.state = ViewState::NeedsRebuild;

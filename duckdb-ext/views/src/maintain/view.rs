@@ -15,6 +15,9 @@ use maniac_model::sql::{Name, Sql, ident, sql};
 use maniac_sink::reuse::is_reusable;
 use maniac_sink::{Connection, OldRows, Operation, Sink, Target};
 
+/// Stands for the backing table of a view whose name belongs to an error view. No table has it.
+pub(crate) const NO_TABLE: &str = "_maniac_no_table";
+
 /// The refresh interval of a plain view, which stores no rows.
 pub const ALWAYS: Duration = Duration::ZERO;
 /// The name prefix of a *shadow*: the replacement that is built in the background while a table or
@@ -58,7 +61,7 @@ pub(crate) enum ViewState {
     NeedsRebuild,
     /// The view has failed for this reason, and its table must still be dropped.
     Failed(String),
-    /// The view has no table and is not maintained, for this reason.
+    /// The view is not maintained, for this reason. It has no table, and a query of it fails.
     Stopped(String),
 }
 
@@ -140,6 +143,7 @@ impl View {
     pub(crate) fn from_stored(stored: StoredView) -> View {
         let state = match stored.stopped {
             Some(reason) => ViewState::Stopped(reason),
+            None if stored.backing_table == NO_TABLE => ViewState::NeedsRebuild,
             None if stored.backing_table.is_empty() || stored.name.starts_with(SHADOW) => {
                 ViewState::NeedsRebuild
             }
@@ -317,6 +321,34 @@ impl View {
         self.drop_tables(sink, OwnTable::New)
     }
 
+    /// Drops the view's tables, and gives its name to a view that fails with the reason.
+    pub(crate) fn replace_with_error(&mut self, sink: &mut dyn Sink, reason: &str) -> Result<()> {
+        // A view that does not exist or bind has no columns that a reader could know.
+        let described = sink.target().describe(sink.session(), &self.name);
+        let columns = described.unwrap_or_default();
+        self.drop(sink)?;
+        let connection = sink.connection();
+        // A user's table or view may have taken the name, and an evolution's view has no readers.
+        let query = sql!("FROM {}", connection.target.table(&self.name));
+        if connection.session.bind(&query).is_ok() || self.is_shadow_or_old() {
+            return Ok(());
+        }
+        // DuckDB's reason may have a value of a row, and anyone may read a lake's views.
+        let reason = if connection.target.capabilities().is_shared {
+            "maniac_views() has the reason"
+        } else {
+            reason
+        };
+        let message = format!(
+            "maniac: the view {} has stopped: {reason}. Correct the rows that it reads, or its query \
+             with maniac_view",
+            self.name
+        );
+        connection.create_error_view(&self.name, &columns, &message)?;
+        self.backing_table = NO_TABLE.into();
+        Ok(())
+    }
+
     /// With `OwnTable::Reused`, keeps the table that has the view's name.
     fn drop_tables(&mut self, sink: &mut dyn Sink, own_table: OwnTable) -> Result<()> {
         self.steps.clear();
@@ -484,7 +516,8 @@ impl View {
     /// Returns the names of all tables that store the view's rows or those of its steps.
     pub(crate) fn tables(&self) -> Vec<Name> {
         if self.stored_steps.is_empty() {
-            if self.stores_rows() && !self.backing_table.is_empty() {
+            let has_table = !self.backing_table.is_empty() && self.backing_table != NO_TABLE;
+            if self.stores_rows() && has_table {
                 return vec![self.backing_table.clone()];
             }
             return Vec::new();

@@ -10,6 +10,14 @@ pub struct Column {
     pub data_type: Sql,
 }
 
+impl Column {
+    /// Returns true if the type is or contains INTERVAL. DuckDB takes some intervals for equal that
+    /// are not, such as 30 days and one month, so a change shows only in their texts.
+    pub(crate) fn has_intervals(&self) -> bool {
+        self.data_type.contains("INTERVAL")
+    }
+}
+
 /// Equal definitions also spell their names alike, because a mirror shows the spelling.
 impl PartialEq for Column {
     fn eq(&self, other: &Column) -> bool {

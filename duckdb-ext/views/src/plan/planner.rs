@@ -398,11 +398,14 @@ impl Planner<'_> {
                     let full_name = format!("{prefix}.{name}");
                     let mirror = self.target.display_name();
                     let full_name = full_name.trim_matches('.');
-                    let reason = format!(
+                    let mut reason = format!(
                         "it reads {full_name}, which is neither a table of {mirror} nor an earlier view"
                     );
                     if is_in_mirror && self.later_views.iter().any(|view| *view == name) {
                         return Err(PlanError::invalid(reason, location));
+                    }
+                    if is_in_mirror {
+                        reason += ", or belongs to a table that has stopped";
                     }
                     if foreign.is_none() {
                         foreign = Some(PlanError::not_incremental(reason, location));

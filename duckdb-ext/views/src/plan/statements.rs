@@ -151,7 +151,8 @@ impl Statements<'_> {
             target: self.target,
             name: self.name,
             plan: self.plan,
-            columns: self.joined_columns(),
+            columns: self.joined_names().iter().joined(", "),
+            identity: self.identity(self.joined_names()).iter().joined(", "),
             order,
             count: *count,
         })
@@ -301,15 +302,15 @@ impl Statements<'_> {
     /// Returns the statements that store `rows` in `COMPUTED`, and in `NET` their difference from
     /// the stored rows of `groups`. Its column `place` is the rowid of one stored copy.
     pub(crate) fn difference(&self, rows: &Sql, groups: Option<&AffectedKeys>) -> [Sql; 2] {
-        let columns = numbered("", self.stored_columns().len())
-            .iter()
-            .joined(", ");
+        let names = numbered("", self.stored_columns().len());
+        let columns = names.iter().joined(", ");
+        let identity = self.identity(names).iter().joined(", ");
         [
             sql!("CREATE OR REPLACE TEMP TABLE {COMPUTED} AS FROM ({rows}) AS computed({columns})"),
             sql!(
                 "CREATE OR REPLACE TEMP TABLE {NET} AS SELECT {columns}, CAST(sum(w) AS BIGINT) AS w, max(place) AS place \
                  FROM (SELECT *, 1 AS w, NULL::BIGINT AS place FROM {COMPUTED} UNION ALL SELECT *, -1, v.rowid FROM {}) \
-                 GROUP BY ALL HAVING sum(w) <> 0",
+                 GROUP BY {identity} HAVING sum(w) <> 0",
                 self.stored_groups(groups)
             ),
         ]
@@ -367,22 +368,37 @@ impl Statements<'_> {
         )]
     }
 
-    /// Returns the list `r0, r1, ...` of a joined row's columns.
-    fn joined_columns(&self) -> Sql {
+    /// Returns the names `r0`, `r1`, ... of a joined row's columns.
+    fn joined_names(&self) -> Vec<Sql> {
         let columns = self
             .plan
             .joined
             .first()
             .map_or(self.plan.columns.len(), |joined| joined.row.len());
-        numbered("", columns).iter().joined(", ")
+        numbered("", columns)
+    }
+
+    /// Returns the expressions that are all equal only for the same row: its columns, and the text of
+    /// each that [has intervals](Column::has_intervals). The first columns must be the step's own.
+    fn identity(&self, mut names: Vec<Sql>) -> Vec<Sql> {
+        // An aggregation stores other columns, and finds its rows by keys, which SQL compares too.
+        if matches!(self.plan.shape, Shape::Aggregation(_)) {
+            return names;
+        }
+        let columns = names.iter().zip(&self.plan.columns);
+        let intervals = columns.filter(|(_, column)| column.has_intervals());
+        let texts = Vec::from_iter(intervals.map(|(name, _)| sql!("{name}::VARCHAR")));
+        names.extend(texts);
+        names
     }
 
     /// Returns the statement that creates `NET` from a pending delta.
     pub(crate) fn net(&self, changes: &Sql) -> Sql {
         sql!(
             "CREATE OR REPLACE TEMP TABLE {NET} AS SELECT {}, CAST(sum(w) AS BIGINT) AS w FROM {changes} \
-             GROUP BY ALL HAVING sum(w) <> 0",
-            self.joined_columns()
+             GROUP BY {} HAVING sum(w) <> 0",
+            self.joined_names().iter().joined(", "),
+            self.identity(self.joined_names()).iter().joined(", ")
         )
     }
 
@@ -393,14 +409,14 @@ impl Statements<'_> {
             .iter()
             .map(|name| sql!("v.{name}"))
             .collect();
-        let net = numbered("d.", stored.len());
+        let net = self.identity(numbered("d.", stored.len()));
         let backing_table = self.backing_table();
         sql!(
             "DELETE FROM {backing_table} WHERE rowid IN (SELECT place FROM (SELECT v.rowid AS place, d.w, \
              row_number() OVER (PARTITION BY {}) AS number FROM {backing_table} AS v JOIN {REMOVED} AS d ON {} WHERE {}) \
              WHERE number <= -w)",
             net.iter().joined(", "),
-            same(&stored, &net),
+            same(&self.identity(stored.clone()), &net),
             affected.pruning(&stored)
         )
     }

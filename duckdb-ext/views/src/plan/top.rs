@@ -12,6 +12,8 @@ pub(crate) struct Top<'s> {
     pub plan: &'s StepPlan,
     /// The list `r0, r1, ...`.
     pub columns: Sql,
+    /// The list of expressions that tell rows apart.
+    pub identity: Sql,
     pub order: Sql,
     pub count: u64,
 }
@@ -19,10 +21,12 @@ pub(crate) struct Top<'s> {
 impl Top<'_> {
     /// Returns the stored rows with weight 0, and the net changes.
     fn candidates(&self, changes: &Sql) -> Sql {
-        let columns = &self.columns;
+        let Top {
+            columns, identity, ..
+        } = self;
         let stored = self.target.table(self.name);
         sql!(
-            "(SELECT {columns}, CAST(sum(w) AS BIGINT) AS w FROM {changes} GROUP BY {columns} HAVING sum(w) <> 0 \
+            "(SELECT {columns}, CAST(sum(w) AS BIGINT) AS w FROM {changes} GROUP BY {identity} HAVING sum(w) <> 0 \
              UNION ALL SELECT *, 0 FROM {stored})"
         )
     }

@@ -62,6 +62,15 @@ impl Backoff {
             .map(|due| due.saturating_duration_since(Instant::now()))
     }
 
+    /// Like [`Backoff::take_due`], for a caller that does not wait until the attempt is due.
+    pub fn take_scheduled(&mut self) -> bool {
+        let is_scheduled = self.due.take().is_some();
+        if is_scheduled {
+            self.next_delay();
+        }
+        is_scheduled
+    }
+
     /// Returns true, once, when the scheduled attempt is due. The delay then doubles.
     pub fn take_due(&mut self) -> bool {
         let is_due = self.due.is_some_and(|due| due <= Instant::now());

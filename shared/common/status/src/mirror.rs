@@ -116,6 +116,8 @@ pub enum ReportedState {
     Copying,
     /// The mirror keeps up with its source.
     Streaming,
+    /// The mirror keeps up, except for a table or a materialized view that has stopped.
+    Degraded,
     /// The mirror is applying a backlog.
     CatchingUp,
     /// The user has paused the mirror.

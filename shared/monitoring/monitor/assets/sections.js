@@ -4,7 +4,7 @@ import { badge, bytes, choice, code, count, duration, facts, html, note, svg, ta
 
 const TONES = {
   Streaming: "good", Completed: "good", leader: "good", Error: "bad", Down: "bad", Detached: "bad", Failed: "bad",
-  INSERT: "good", UPDATE: "warn", DELETE: "bad",
+  Degraded: "bad", INSERT: "good", UPDATE: "warn", DELETE: "bad",
 };
 const MAX_BRANCHES = 200;
 const NEEDS_TOKEN = "The message may quote row values, so it is shown only if the dashboard has a token_file.";

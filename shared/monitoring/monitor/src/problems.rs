@@ -112,7 +112,7 @@ pub fn mirror_problems(status: &MirrorRow) -> Vec<Problem> {
         (
             &status.stopped_tables,
             "tables",
-            "Correct their mappings with maniac_map.",
+            "Correct their rows in SQLite, or their mappings with maniac_map.",
         ),
         (
             &status.stopped_views,

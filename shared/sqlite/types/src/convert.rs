@@ -109,7 +109,9 @@ pub fn fit_into<'a, S: Store<'a>>(
         (T::Varchar | T::Untyped, Value::Text(text)) if is_utf8(text) => {
             return Some(destination.store(Fitted::Cell(Cell::Bytes(text))));
         }
-        (T::Timestamp, Value::Text(text)) => time::timestamp(std::str::from_utf8(text).ok()?)?,
+        (T::Timestamp | T::TimestampTz, Value::Text(text)) => {
+            time::timestamp(std::str::from_utf8(text).ok()?)?
+        }
         (T::Date, Value::Text(text)) => time::date(std::str::from_utf8(text).ok()?)?,
         _ => return Some(destination.store(fit_rare(value, column)?)),
     };
@@ -125,7 +127,7 @@ pub fn is_utf8(text: &[u8]) -> bool {
 /// Handles the conversions for which `fit_into` has no fast path.
 fn fit_rare<'a>(value: &'a Value<'_>, column: ColumnType) -> Option<Fitted<'a>> {
     use ColumnType as T;
-    let cell = match (column, value) {
+    let cell = match (column.without_zone(), value) {
         (T::Boolean, Value::Integer(number @ (0 | 1))) => Cell::Bool(*number == 1),
         (T::Double, Value::Integer(number)) if is_exact(*number) => Cell::Double(*number as f64),
         (T::Decimal { width, scale }, Value::Integer(_) | Value::Real(_)) => {
@@ -145,6 +147,10 @@ fn fit_rare<'a>(value: &'a Value<'_>, column: ColumnType) -> Option<Fitted<'a>> 
             Cell::Wide(i128::from_be_bytes(bytes.as_ref().try_into().ok()?))
         }
         (T::Uuid, Value::Text(text)) => Cell::Wide(uuid(text)?),
+        // As seconds, such a number would be a time in 1970, which it hardly ever means.
+        (T::Date | T::Timestamp, Value::Integer(number)) if time::is_yyyymmdd(*number) => {
+            return None;
+        }
         (T::Timestamp, Value::Integer(_) | Value::Real(_)) => {
             Cell::Integer(time::timestamp_of_number(number(value)?)?)
         }
@@ -200,7 +206,7 @@ pub fn is_plain(value: &Value<'_>, column: ColumnType) -> bool {
         (ColumnType::Date, Value::Text(text)) => {
             canonical_text(time::date_text).as_deref() == Some(text)
         }
-        (ColumnType::Timestamp, Value::Text(text)) => {
+        (ColumnType::Timestamp | ColumnType::TimestampTz, Value::Text(text)) => {
             canonical_text(time::timestamp_text).as_deref() == Some(text)
         }
         // Any other value is canonical only if the type never merges two values.
@@ -225,6 +231,9 @@ pub fn cast_text(value: &Value<'_>, column: ColumnType) -> Option<String> {
         // DuckDB ignores the offset when it casts text to TIMESTAMP, so format the time in UTC.
         (Cell::Integer(micros), _) if column.physical() == ColumnType::Timestamp => {
             time::timestamp_text(micros)?
+        }
+        (Cell::Integer(micros), _) if column.physical() == ColumnType::TimestampTz => {
+            time::timestamp_text(micros)? + "+00"
         }
         (Cell::Integer(days), _) if column == ColumnType::Date => time::date_text(days)?,
         (Cell::Integer(micros), _) if column == ColumnType::Time => time::time_text(micros),

@@ -168,6 +168,14 @@ pub fn timestamp_of_number(number: f64) -> Option<i64> {
     (days.contains(&day) || is_sentinel).then_some(micros)
 }
 
+/// Returns true if a number's digits spell a date from 1900 to 2199, as 20260131 does.
+pub(crate) fn is_yyyymmdd(number: i64) -> bool {
+    let Ok(digits @ 19_000_101..=21_991_231) = u32::try_from(number) else {
+        return false;
+    };
+    days_of_date(digits / 10_000, digits / 100 % 100, digits % 100).is_some()
+}
+
 /// Converts seconds since 2001-01-01 UTC to microseconds since 1970. The range includes
 /// `NSDate.distantPast`, which is two days before the year 1.
 pub(crate) fn timestamp_of_core_data(seconds: f64) -> Option<i64> {

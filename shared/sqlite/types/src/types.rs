@@ -54,6 +54,10 @@ pub enum ColumnType {
     Timestamp,
     /// A TIMESTAMP whose numbers are seconds since 2001-01-01 UTC, as in Foundation's `NSDate`.
     CoreDataTime,
+    /// An instant, which is read as a TIMESTAMP in UTC.
+    TimestampTz,
+    /// An instant, which is read as a [`ColumnType::CoreDataTime`].
+    CoreDataTimeTz,
     Uuid,
     Json,
     /// A list, because DuckLake and Iceberg have no arrays of a fixed size.
@@ -63,6 +67,7 @@ pub enum ColumnType {
 impl ColumnType {
     /// The declaration and the label of [`ColumnType::CoreDataTime`].
     pub const CORE_DATA_TIME: &str = "CORE DATA TIMESTAMP";
+    const CORE_DATA_TIME_TZ: &str = "CORE DATA TIMESTAMPTZ";
 
     /// Returns the type for a declaration. Well-known names are matched first, and then SQLite's
     /// affinity rules apply (datatype3.html, section 3.1). An unknown name, such as `STRING`, gives
@@ -115,6 +120,26 @@ impl ColumnType {
             ColumnType::Untyped => ColumnType::Varchar,
             ColumnType::Wkb => ColumnType::Blob,
             ColumnType::CoreDataTime => ColumnType::Timestamp,
+            ColumnType::CoreDataTimeTz => ColumnType::TimestampTz,
+            other => other,
+        }
+    }
+
+    /// Returns the type of instants that stands for a timestamp without a zone. Others stay.
+    pub fn with_zone(self) -> ColumnType {
+        match self {
+            ColumnType::Timestamp => ColumnType::TimestampTz,
+            ColumnType::CoreDataTime => ColumnType::CoreDataTimeTz,
+            other => other,
+        }
+    }
+
+    /// Reverses [`ColumnType::with_zone`]. Both types read and store values alike.
+    #[inline(always)]
+    pub fn without_zone(self) -> ColumnType {
+        match self {
+            ColumnType::TimestampTz => ColumnType::Timestamp,
+            ColumnType::CoreDataTimeTz => ColumnType::CoreDataTime,
             other => other,
         }
     }
@@ -125,6 +150,7 @@ impl ColumnType {
             ColumnType::Untyped => "ANY".into(),
             ColumnType::Wkb => "WKB".into(),
             ColumnType::CoreDataTime => Self::CORE_DATA_TIME.into(),
+            ColumnType::CoreDataTimeTz => Self::CORE_DATA_TIME_TZ.into(),
             other => other.to_string(),
         }
     }
@@ -140,7 +166,8 @@ impl ColumnType {
 
     /// Returns true for the types that read a number as a point in time.
     pub fn is_temporal(self) -> bool {
-        matches!(self.physical(), ColumnType::Date | ColumnType::Timestamp)
+        let plain = self.without_zone().physical();
+        matches!(plain, ColumnType::Date | ColumnType::Timestamp)
     }
 
     /// Returns true if distinct SQLite values always remain distinct in this type.
@@ -181,6 +208,9 @@ impl fmt::Display for ColumnType {
             ColumnType::Date => f.write_str("DATE"),
             ColumnType::Time => f.write_str("TIME"),
             ColumnType::Timestamp | ColumnType::CoreDataTime => f.write_str("TIMESTAMP"),
+            ColumnType::TimestampTz | ColumnType::CoreDataTimeTz => {
+                f.write_str("TIMESTAMP WITH TIME ZONE")
+            }
             ColumnType::Uuid => f.write_str("UUID"),
             ColumnType::Json => f.write_str("JSON"),
             ColumnType::Vector(Element::Float) => f.write_str("FLOAT[]"),
@@ -209,6 +239,8 @@ impl FromStr for ColumnType {
             "TIME" => ColumnType::Time,
             "TIMESTAMP" => ColumnType::Timestamp,
             Self::CORE_DATA_TIME => ColumnType::CoreDataTime,
+            "TIMESTAMP WITH TIME ZONE" => ColumnType::TimestampTz,
+            Self::CORE_DATA_TIME_TZ => ColumnType::CoreDataTimeTz,
             "UUID" => ColumnType::Uuid,
             "JSON" => ColumnType::Json,
             "FLOAT[]" => ColumnType::Vector(Element::Float),
