@@ -105,6 +105,7 @@ pub(crate) fn catch_up(mirror: &Mirror) -> Result<()> {
         .catch_up(super::wait_options::DEFAULT_TIMEOUT)?;
     let head = mirror.source.head()?;
     mirror.wait(head, TIMEOUT)?;
+    maniac_mirror::restart_corrected(mirror)?;
     flush_lake_tier(mirror, TIMEOUT)
 }
 

@@ -103,13 +103,13 @@ def smoke_mirrors_of_the_last_release_continue_in_duckdb_2():
     duck.exit()
     duck = continue_mirrors("AUTOMATIC_MIGRATION", "DELETE FROM t WHERE id = 8")
     assert format_of(duck) == "1.1"
+    assert_snapshots(duck, "lake", "laked", at_least=8)
 
     # They keep that release's default for a text among numbers.
     app.execute("UPDATE t SET amount = 'n/a' WHERE id = 7")
     duck("".join(f"CALL maniac_wait('{name}');" for name in mirrors))
     for table in tables:
         assert duck(f"SELECT amount FROM {table} ORDER BY id") == [("n/a",), ("9",)], table
-    assert_snapshots(duck, "lake", "laked", at_least=8)
 
 
 @case
