@@ -1,7 +1,6 @@
 """The capture leaves disk space to its application, and nothing is silently corrupt or stale."""
 
 import contextlib
-import functools
 import json
 import os
 import pathlib
@@ -17,34 +16,12 @@ from following import STORE, assert_equal_to_file, catch_up, create, kinds, stor
 from harness import DIST, MANIAC, ROOT, Service, connect, duckdb, fails, maniac, value
 from hosts import TOOLS
 from polling import eventually
+from small_disk import on_disk
 
 MB = 1 << 20
 OUTSIDE = pathlib.Path.cwd()
 # The bucket is behind a symbolic link, which set_bucket_reachable() redirects.
 BUCKET = f"file://{OUTSIDE}/link/bucket"
-
-
-def on_disk(megabytes):
-    """Runs a case in a file system of its own, whose default min_free is a twentieth of its size."""
-
-    def run(case):
-        if "HAS_MOUNT_NAMESPACE" not in os.environ:
-            assert subprocess.run(["unshare", "-rm", "true"]).returncode == 0, (
-                "this test needs `unshare -rm`"
-            )
-            os.execvpe(
-                "unshare",
-                ["unshare", "-rm", sys.executable, "-B", *sys.argv],
-                {**os.environ, "HAS_MOUNT_NAMESPACE": "1"},
-            )
-        os.mkdir("disk")
-        subprocess.run(
-            ["mount", "-t", "tmpfs", "-o", f"size={megabytes}m", "tmpfs", "disk"], check=True
-        )
-        os.chdir("disk")
-        case()
-
-    return lambda case: functools.partial(run, case)
 
 
 def free():

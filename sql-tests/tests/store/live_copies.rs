@@ -55,6 +55,21 @@ fn shell(directory: &Path, script: &str, argument: &str) {
     assert!(output.status.success() || is_harmless, "{script}: {errors}");
 }
 
+/// A writer that overtakes the copying program leaves a hole, which is refused with a remedy.
+fn cut_if_advised(directory: &Path, copy: &str) {
+    let output = Command::new(Tools::find().dist.join("bin/maniac"))
+        .args(["sql", copy, "SELECT 1"])
+        .current_dir(directory)
+        .output()
+        .unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    if let Some((_, advice)) = error.split_once("cut this file to ") {
+        let (bytes, _) = advice.split_once(' ').unwrap();
+        let script = format!("truncate -s {bytes} \"$(ls $0/log/*.wals | tail -n 1)\"");
+        shell(directory, &script, copy);
+    }
+}
+
 #[test]
 fn a_copy_made_while_others_write_has_what_was_there_when_it_was_begun() {
     let tools = Tools::find();
@@ -88,6 +103,7 @@ fn a_copy_made_while_others_write_has_what_was_there_when_it_was_begun() {
             }
             writer.receive().unwrap();
 
+            cut_if_advised(directory.path(), &copy);
             let mut opened = session(&tools, directory.path(), &copy);
             let count = number(&mut opened, "SELECT count(*) FROM t");
             let last = number(&mut opened, "SELECT coalesce(max(n), 0) FROM t");

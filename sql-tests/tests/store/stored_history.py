@@ -12,6 +12,7 @@ import time
 from cases import case, run_case
 from harness import maniac
 from polling import eventually
+from small_disk import on_disk
 
 loader = sqlite3.connect(":memory:")
 loader.enable_load_extension(True)
@@ -382,9 +383,6 @@ def a_size_limit_is_named_as_the_cause():
     one(db, "SELECT " + re.search(r"maniac_retain\(.*?\)", error)[0])
     assert error_after_dropped_branches(db) is None
 
-    one(db, "SELECT maniac_retain(NULL, NULL, '1000 TB')")
-    assert "less than a min_free of 1000 TB" in error_after_dropped_branches(db)
-
     # Once the retention moves the start of the history, the limits are no longer the cause.
     one(db, "SELECT maniac_retain(0, 'default', 'default')")
     error = error_after_dropped_branches(db)
@@ -393,18 +391,24 @@ def a_size_limit_is_named_as_the_cause():
 
 
 @case
-def min_free():
-    """The history is pruned while the disk has less free space than the minimum."""
+@on_disk(64)
+def min_free_prunes_only_if_that_helps_in_a_namespace():
     db = connect()
-    churn(db, 6)
-    assert status(db)[1] <= 1
-
     db.execute("SELECT maniac_retain(NULL, NULL, '1000 TB')")
-    churn(db, 2)
+    churn(db, 8)
+    assert status(db)[1] <= 1
+    assert one(db, "SELECT warning FROM maniac_store") is None
 
-    history, oldest = status(db)
-    assert history < 2_500_000, (history, oldest)
-    assert oldest > 100, (history, oldest)
+    db.execute("SELECT maniac_retain(NULL, NULL, '58 MB')")
+    churn(db, 2)
+    assert shutil.disk_usage(".").free > 56_000_000
+    assert "less than a min_free of 58 MB" in error_of_version(db, 3)
+    assert "was given up, because less than a min_free of 58 MB" in maniac("status", "shop.maniac")
+
+    # A minimum that is out of reach still leaves room for the commits and their checkpoints.
+    db.execute("SELECT maniac_retain(NULL, NULL, '1000 TB')")
+    churn(db, 100)
+    assert status(db)[0] > 20_000_000
 
 
 @case

@@ -211,6 +211,9 @@ fn open_request(request: &Request) -> VfsResult<OpenFile> {
         }
         _ => {
             let session = Session::open(request)?;
+            if let Some(warning) = session.database.store().take_opening_warning() {
+                crate::errors::print_warning(&warning);
+            }
             vacuum_into::note_opened(session.database.store());
             Ok(OpenFile::Database(Box::new(session)))
         }

@@ -110,6 +110,7 @@ pub(crate) fn status(context: &Context, args: &Store) -> Result {
     }
     lines.extend(described.write_locks.iter().filter_map(describe_write_lock));
     let warnings = [
+        store.warning.as_ref(),
         capture.and_then(|capture| capture.warning.as_ref()),
         remote.and_then(|remote| remote.warning.as_ref()),
     ];

@@ -62,6 +62,8 @@ pub struct StoreRow {
     pub thread_error: Option<String>,
     /// The part of the history that the commits of dropped branches take, if it can be read.
     pub dropped_branch_bytes: Option<i64>,
+    /// What the store has lost: history to a lack of space, or commits to a copy.
+    pub warning: Option<String>,
 }
 
 /// The row of `maniac_capture`, which a store has if it follows a plain file.

@@ -50,7 +50,7 @@ fn the_rows_of_a_store_keep_their_form() {
         "older_key_bytes": null, "checkpoint_error": null, "history_bytes": 9000,
         "max_history_bytes": -1, "free_bytes": 7, "min_free_bytes": 6, "oldest_version": 0,
         "oldest_time": "2027-01-04T11:00:00.000Z", "thread_error": null,
-        "dropped_branch_bytes": 300,
+        "dropped_branch_bytes": 300, "warning": null,
     }));
     round_trip::<CaptureRow>(json!({
         "file": "a.db", "state": "paused", "journal_mode": "wal", "last_error": "full",

@@ -10,6 +10,7 @@ use maniac_crypto::DataKeys;
 use maniac_disk::Disk;
 
 use crate::compressed::CompressedEntries;
+use crate::copied_log::ends_early;
 use crate::entry::{Checked, Header};
 use crate::error::LogError;
 use crate::head::read_stale_head;
@@ -175,8 +176,7 @@ impl SegmentInspector<'_> {
                 None if segment::exists(self.disk, self.path, last.next()) => return Ok(last),
                 None => {
                     // A copy of a live store may have a `HEAD` that is newer than its log.
-                    let is_copy = head.copied && segment.is_missing_from(offset)?;
-                    if head.durable > last && !is_copy {
+                    if head.durable > last && !ends_early(segment, offset, &head)? {
                         let lost = versions(last.next(), head.durable.next());
                         report(corrupt(
                             offset,

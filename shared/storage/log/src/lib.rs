@@ -16,6 +16,7 @@ mod appender;
 mod cipher;
 mod compress;
 mod compressed;
+mod copied_log;
 mod copy;
 mod create;
 mod entry;
@@ -45,6 +46,7 @@ mod tail;
 pub use appender::BusyHandler;
 pub use compress::{ClosedSegment, SegmentCompressor};
 pub use compressed::footer::Footer;
+pub use copied_log::{CopiedEnd, TAIL_SUFFIX, kept_tails};
 pub use copy::{CLOCK_TOLERANCE_MS, EntryCopy};
 pub use create::{create_joining_log, create_log, create_log_copy, log_exists, needs_recovery};
 pub use entry::{

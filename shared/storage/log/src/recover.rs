@@ -2,8 +2,8 @@
 //!
 //! The last [segment](crate::Segment) is verified entry by entry. Anything after the last valid
 //! entry is a torn tail, and is truncated. However, if the old `HEAD` or a later entry shows that
-//! more was durable, the log is reported as corrupt. A copied store is exempt if the entry is
-//! missing rather than altered, because it may have been written during the copy.
+//! more was durable, the log is reported as corrupt. A [copy](crate::copied_log) that merely ends
+//! early is exempt.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,9 +12,10 @@ use maniac_base::{StoreId, Version};
 use maniac_crypto::DataKeys;
 use maniac_disk::Disk;
 
+use crate::copied_log::{ends_early, keep_tail, may_be_copy};
 use crate::entry::{Checked, Header};
 use crate::error::LogError;
-use crate::head::{Committed, Head, LogEnd, is_of_another_build, read_stale_head};
+use crate::head::{Committed, Head, LogEnd, StaleHead, is_of_another_build, read_stale_head};
 use crate::inode_claims::{InodeClaims, SharedFile};
 use crate::lock::{LockFile, LockName};
 use crate::new_segment::remove_temporary;
@@ -212,14 +213,19 @@ fn find_end(
     }
 
     // Decide whether the rest is a torn tail, or lost data.
-    let old_head = read_stale_head(disk, path, id).unwrap_or_default();
-    // A copied store may lack entries that were written during the copy, which is no loss.
-    if !(old_head.copied && is_missing(&segment, end.position)?) {
-        check_no_data_loss(&segment, end, old_head.durable)?;
+    let old_head = read_stale_head(disk, path, id);
+    let is_copy = may_be_copy(old_head.as_ref());
+    let old_head = old_head.unwrap_or_default();
+    if !ends_early(&segment, end.position, &old_head)? {
+        check_no_data_loss(&segment, end, &old_head)?;
     }
 
     if mode.is_writable() {
-        if !segment.is_zero_from(end.position)? {
+        let has_tail = !segment.is_zero_from(end.position)?;
+        if is_copy && (has_tail || old_head.durable > end.version) {
+            keep_tail(disk, path, &segment, end)?;
+        }
+        if has_tail {
             tracing::warn!(segment = %segment.path().display(), offset = end.position, "truncating a torn tail");
             segment.truncate(end.position)?;
         }
@@ -232,7 +238,23 @@ fn find_end(
 }
 
 /// Fails if the log ends before a version that is known to have been durable.
-fn check_no_data_loss(segment: &Segment, end: LogEnd, durable: Version) -> Result<(), LogError> {
+fn check_no_data_loss(
+    segment: &Segment,
+    end: LogEnd,
+    old_head: &StaleHead,
+) -> Result<(), LogError> {
+    // A copy can lack bytes that a writer filled in just behind its reader, which looks like damage.
+    let remedy = if old_head.copied {
+        format!(
+            ". If the store was copied while it was in use, copy it again, or cut this file to {} bytes, \
+             which gives up the versions after {}",
+            end.position, end.version
+        )
+    } else {
+        String::new()
+    };
+    let durable = old_head.durable;
+
     // Each entry records which versions were durable when it was written. Search the rest of the
     // file for one that vouches for the broken entry.
     if !segment.is_zero_from(end.position)?
@@ -242,28 +264,19 @@ fn check_no_data_loss(segment: &Segment, end: LogEnd, durable: Version) -> Resul
             })?
     {
         let reason = format!(
-            "the entry here is broken, but was durable before version {version} at byte {later}"
+            "the entry here is broken, but was durable before version {version} at byte {later}{remedy}"
         );
         return Err(LogError::corrupt(segment.path(), end.position, reason));
     }
     if durable > end.version {
         let reason = format!(
             "the log ends with version {}, but version {durable} was durable, so commits are missing: \
-             restore a backup",
+             restore a backup{remedy}",
             end.version
         );
         return Err(LogError::corrupt(segment.path(), end.position, reason));
     }
     Ok(())
-}
-
-/// Returns true if the first invalid entry from `offset` on was not yet fully written when the file
-/// was copied.
-fn is_missing(segment: &Segment, mut offset: u64) -> Result<bool, LogError> {
-    while let Checked::Valid(header) = segment.check(offset)? {
-        offset += header.length;
-    }
-    segment.is_missing_from(offset)
 }
 
 /// Returns the headers of the atomic group at `offset`, or `None` if any of its entries is invalid.

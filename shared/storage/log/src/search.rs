@@ -57,7 +57,7 @@ impl Segment {
         self.is_zero(offset, u64::MAX)
     }
 
-    fn is_zero(&self, from: u64, to: u64) -> Result<bool, LogError> {
+    pub(crate) fn is_zero(&self, from: u64, to: u64) -> Result<bool, LogError> {
         let nonzero = self.search(from, to, |_, block| {
             Ok(block.iter().any(|byte| *byte != 0).then_some(()))
         })?;

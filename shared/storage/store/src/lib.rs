@@ -50,6 +50,7 @@ mod cluster_node;
 mod commit;
 mod compression_scheduler;
 mod conflict;
+mod copied_store;
 mod corruption_marker;
 mod dropped_branches;
 mod early_pruning;

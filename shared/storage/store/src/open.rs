@@ -16,6 +16,7 @@ use maniac_log::{Log, LogError, open_key_file};
 use parking_lot::Mutex;
 
 use crate::checkpoint::checkpointer::Checkpointer;
+use crate::copied_store;
 use crate::error::StoreError;
 use crate::idle;
 use crate::key_rotation::{KeyRotation, WhenBusy};
@@ -173,14 +174,22 @@ impl Store {
         let path = disk
             .resolve(path)
             .map_err(StoreError::io(path, "resolve"))?;
+        let mut warning = None;
         if !maniac_log::log_exists(&*disk, &path) {
             create_log(&disk, &path, options, key)?;
         } else if maniac_log::needs_recovery(&*disk, &path) {
             // The shared file `HEAD` is missing or from another boot, so opening may truncate the
             // log.
-            check_format(&disk, &path, key)?;
+            if let Some(unrecovered) = open_unrecovered(&disk, &path, key)? {
+                warning = copied_store::prepare(unrecovered.log())?;
+            }
         }
-        Store::from_log(Arc::new(Log::open(disk, path, key)?), options)
+        let store = Store::from_log(Arc::new(Log::open(disk, path, key)?), options)?;
+        if let Some(warning) = warning {
+            tracing::warn!("{warning}");
+            store.set_opening_warning(warning);
+        }
+        Ok(store)
     }
 
     /// Opens the store that is now at this store's path, with the same key.
@@ -267,19 +276,19 @@ fn not_a_store(path: &Path, reason: impl Into<String>) -> StoreError {
 }
 
 /// Opens the store read-only to refuse an unsupported format before recovery modifies it. Other
-/// errors are left for recovery to repair or report.
-fn check_format(
+/// errors give `None`, and are left for recovery to repair or report.
+fn open_unrecovered(
     disk: &Arc<dyn Disk>,
     path: &Path,
     key: Option<&GivenKey>,
-) -> Result<(), StoreError> {
+) -> Result<Option<Arc<Store>>, StoreError> {
     let open = || {
         let log = Log::open_to_read(disk.clone(), path.to_owned(), key)?;
         Store::from_log(Arc::new(log), OpenOptions::default())
     };
     match open() {
         Err(error) if error.kind() == Kind::NewerFormat => Err(error),
-        _ => Ok(()),
+        opened => Ok(opened.ok()),
     }
 }
 

@@ -35,17 +35,31 @@ impl SizeLimits {
 
     /// Returns the size to which a history of `bytes` must shrink to satisfy both limits. It is at
     /// least `bytes` if they are satisfied.
-    pub(crate) fn allowance(self, bytes: u64, database_bytes: u64, space: Space) -> u64 {
+    ///
+    /// If even the whole history would not restore the minimum of free space, it gives way only to
+    /// the `next_checkpoint_bytes`.
+    pub(crate) fn allowance(
+        self,
+        bytes: u64,
+        database_bytes: u64,
+        space: Space,
+        next_checkpoint_bytes: u64,
+    ) -> u64 {
         // Some file systems report no capacity at all. Treat them as unlimited.
         let free = if space.total == 0 {
             u64::MAX
         } else {
             space.free
         };
-        let within_min_free = bytes
-            .saturating_add(free)
-            .saturating_sub(self.min_free_bytes_of(space));
-        self.max_bytes_for(database_bytes).min(within_min_free)
+        let reachable = bytes.saturating_add(free);
+        let min_free = self.min_free_bytes_of(space);
+        let kept_free = if reachable >= min_free {
+            min_free
+        } else {
+            next_checkpoint_bytes
+        };
+        self.max_bytes_for(database_bytes)
+            .min(reachable.saturating_sub(kept_free))
     }
 
     /// Encodes each limit as a flag that is 1 if it is set (u8), and its value (u64).
@@ -85,13 +99,24 @@ mod tests {
     #[test]
     fn the_stricter_limit_applies() {
         let allowance = |database, total, free| {
-            SizeLimits::default().allowance(3 * GB, database, Space { total, free })
+            SizeLimits::default().allowance(3 * GB, database, Space { total, free }, 0)
         };
         assert_eq!(allowance(GB, 1000 * GB, 500 * GB), 10 * GB);
         assert_eq!(allowance(100 * GB, 1000 * GB, 500 * GB), 200 * GB);
         assert_eq!(allowance(GB, 1000 * GB, GB), 2 * GB);
         assert_eq!(allowance(GB, 20 * GB, GB), 3 * GB);
         assert_eq!(allowance(GB, 0, 0), 10 * GB);
+    }
+
+    #[test]
+    fn a_history_that_cannot_restore_the_free_space_gives_way_only_to_a_checkpoint() {
+        let allowance = |free| {
+            let total = 1000 * GB;
+            SizeLimits::default().allowance(1000, GB, Space { total, free }, 100)
+        };
+        assert!(allowance(GB) >= 1000);
+        assert_eq!(allowance(100), 1000);
+        assert_eq!(allowance(40), 940);
     }
 
     #[test]

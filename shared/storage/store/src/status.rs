@@ -2,10 +2,13 @@
 
 use std::sync::Arc;
 
-use maniac_base::Version;
+use maniac_base::{Version, size};
 use maniac_chunk::Compression;
+use maniac_log::Log;
 
 use crate::checkpoint::usage::DiskUsage;
+use crate::copied_store;
+use crate::early_pruning::PruningCause;
 use crate::epoch::retry_during_pruning;
 use crate::error::StoreError;
 use crate::followed_file::effective_compression;
@@ -14,6 +17,7 @@ use crate::manifests::catalog;
 use crate::manifests::manifest::Manifest;
 use crate::retention::Retention;
 use crate::store::Store;
+use crate::version_ref::time_text;
 
 /// The result of [`Store::status`].
 #[derive(Clone, Debug)]
@@ -50,6 +54,8 @@ pub struct Status {
     pub checkpoint_error: Option<String>,
     /// The first panic of any background thread of this process.
     pub thread_error: Option<&'static str>,
+    /// Says what the store has lost: history to a lack of space, or commits to a copy.
+    pub warning: Option<String>,
 }
 
 /// The part of a [`Status`] that describes the history. Sizes are in bytes.
@@ -70,6 +76,19 @@ pub struct HistoryStatus {
 }
 
 impl HistoryStatus {
+    /// Returns a warning if a lack of space has ended the retention where the history now starts.
+    fn warning(&self, log: &Log) -> Option<String> {
+        let PruningCause::MinFree(min_free) = PruningCause::read(log, self.oldest_version) else {
+            return None;
+        };
+        Some(format!(
+            "the history before version {} at {} was given up, because less than a min_free of {} was free",
+            self.oldest_version,
+            time_text(self.oldest_ms),
+            size::format(min_free)
+        ))
+    }
+
     fn read(store: &Store) -> Result<HistoryStatus, StoreError> {
         let log = store.log();
         let limits = store.epochs().current().index.read().size_limits();
@@ -107,6 +126,14 @@ impl Status {
         let (segments, log_bytes) = store.log().size()?;
         let older_key_bytes = KeyRotation::new(store).bytes_with_older_keys()?;
         let history = HistoryStatus::read(store)?;
+        let warnings = [
+            copied_store::warning(store.log())?,
+            history.warning(store.log()),
+        ];
+        let warning = warnings
+            .into_iter()
+            .flatten()
+            .reduce(|all, one| all + "; " + &one);
         let epoch = store.epochs().current();
         let index = epoch.index.read();
         let mut pack_count = 0;
@@ -142,6 +169,7 @@ impl Status {
             page_images: index.page_images() as u64,
             checkpoint_error: store.checkpoint_scheduler().last_error(),
             thread_error: maniac_disk::threads::first_panic(),
+            warning,
         })
     }
 }

@@ -181,6 +181,7 @@ pub struct Store {
     cluster: OnceLock<Box<dyn Cluster>>,
     /// Set if the state is to be kept for a while after the store is dropped.
     idle_directory: OnceLock<DirectoryId>,
+    opening_warning: parking_lot::Mutex<Option<String>>,
 }
 
 impl Drop for Store {
@@ -212,7 +213,17 @@ impl Store {
             reencryption_scheduler,
             cluster: OnceLock::new(),
             idle_directory: OnceLock::new(),
+            opening_warning: parking_lot::Mutex::default(),
         }
+    }
+
+    pub(crate) fn set_opening_warning(&self, warning: String) {
+        *self.opening_warning.lock() = Some(warning);
+    }
+
+    /// Returns, to the first caller, the warning that this store is a copy which lacks commits.
+    pub fn take_opening_warning(&self) -> Option<String> {
+        self.opening_warning.lock().take()
     }
 
     pub(crate) fn stay_idle_in(&self, directory: DirectoryId) {

@@ -183,9 +183,9 @@ fn a_copy_whose_head_is_newer_than_its_log_opens_where_the_log_ends() {
 }
 
 /// `tar` reads a file in multiples of 512 bytes, so the part that it read too early may end in the
-/// middle of a page, and of a frame.
+/// middle of a page, and of a frame. A disk that has lost a sector leaves the same bytes.
 #[test]
-fn a_copy_ends_at_an_entry_that_lacks_a_single_sector() {
+fn a_copy_with_a_hole_before_its_last_entry_is_refused_until_it_is_cut() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("s.maniac");
     let store = open(&dir);
@@ -230,6 +230,15 @@ fn a_copy_ends_at_an_entry_that_lacks_a_single_sector() {
         let zeroes = vec![0; ((sector + 1) * 512 - from) as usize];
         std::os::unix::fs::FileExt::write_all_at(&segment, &zeroes, from).unwrap();
 
+        let damaged = std::fs::read(last_segment(&path)).unwrap();
+        let error = open_at(&path).err().unwrap().to_string();
+        assert!(
+            error.contains(&format!("cut this file to {start} bytes")),
+            "{error}"
+        );
+        assert!(std::fs::read(last_segment(&path)).unwrap() == damaged);
+
+        segment.set_len(start).unwrap();
         let store = open_at(&path).unwrap_or_else(|error| panic!("hole at {from}: {error}"));
         assert_eq!(store.head(), Version(1), "hole at {from}");
     }
@@ -255,7 +264,7 @@ fn a_copy_ends_where_an_entry_was_not_written_yet() {
     }
     drop(store);
 
-    for page in 1..ends[39] / 4096 {
+    for page in 1..ends[39] / 4096 - 1 {
         let hole = page * 4096;
         let last = ends.iter().rposition(|end| *end <= page * 4096).unwrap();
         for from in [ends[last], hole] {
@@ -277,6 +286,9 @@ fn a_copy_ends_where_an_entry_was_not_written_yet() {
                 "hole at {from}: {error}"
             );
 
+            // Only a `HEAD` that is newer than the whole log shows that the store was in use.
+            assert!(open_at(&path).is_err(), "hole at {from}");
+            segment.set_len(ends[39]).unwrap();
             let store = open_at(&path).unwrap_or_else(|error| panic!("hole at {from}: {error}"));
             assert_eq!(store.head(), Version(last as u64), "hole at {from}");
             let version = commit(&store, BranchId::MAIN, &[(1, 99)]).unwrap();

@@ -41,6 +41,7 @@ pub const STORE: Relation = Relation {
         ("oldest_time", Type::Time),
         ("thread_error", Type::Text),
         ("dropped_branch_bytes", Type::Integer),
+        ("warning", Type::Text),
     ],
 };
 
@@ -85,6 +86,7 @@ pub fn store(store: &Arc<Store>, branch: BranchId, version: Version) -> Result<R
         thread_error: status.thread_error.map(String::from),
         // The status must also be available while the log is corrupt, so this is then unknown.
         dropped_branch_bytes: store.dropped_branch_bytes().ok().map(|bytes| bytes as i64),
+        warning: status.warning,
     };
     Ok(Box::new(std::iter::once(Ok(STORE.row(&row)))))
 }

@@ -1,7 +1,5 @@
 //! Verifies a possibly incomplete entry. Uses reads, not the mapping, because the file may change.
 
-use std::ops::Range;
-
 use maniac_base::{Checksum, LittleEndian, checksum};
 
 use super::frame::{ITEM, Stored, frame_bytes};
@@ -19,8 +17,7 @@ pub(crate) enum Checked {
     Valid(Header),
     /// The file ends inside the entry.
     Truncated,
-    /// The first part that does not match its checksum was not yet written when it was read: the
-    /// checksum is zero, or the part has a [`SECTOR`] of zeroes.
+    /// The first checksum that does not match is zero, so it was not yet written when it was read.
     Unwritten,
     /// The bytes are not an entry, or do not match their checksum.
     Corrupt,
@@ -44,14 +41,17 @@ pub(crate) fn check(available: u64, read: &mut ReadAt<'_>) -> Result<Checked, Lo
     let Ok(header) = Header::decode(&head) else {
         return Ok(Checked::Corrupt);
     };
-    if header.length > available {
+    if header.frames_start() > available {
         return Ok(Checked::Truncated);
     }
     head.resize(header.frames_start() as usize, 0);
     read(0, &mut head)?;
     let (head, sum) = head.split_at(head.len() - CHECKSUM);
     if checksum(head) != sum.u64_at(0) {
-        return classify_mismatch(0..header.frames_start(), sum, read);
+        return Ok(classify_mismatch(sum));
+    }
+    if header.length > available {
+        return Ok(Checked::Truncated);
     }
     if let Err(defect) = header.check_understood(head) {
         return Ok(Checked::Newer(defect));
@@ -79,7 +79,7 @@ pub(crate) fn check(available: u64, read: &mut ReadAt<'_>) -> Result<Checked, Lo
         read(offset, &mut frame)?;
         let (bytes, sum) = frame.split_at(frame.len() - CHECKSUM);
         if checksum(bytes) != sum.u64_at(0) {
-            return classify_mismatch(offset..offset + frame.len() as u64, sum, read);
+            return Ok(classify_mismatch(sum));
         }
         body.with(sum);
         offset += frame.len() as u64;
@@ -99,32 +99,17 @@ pub(crate) fn check(available: u64, read: &mut ReadAt<'_>) -> Result<Checked, Lo
     let mut sum = [0; CHECKSUM];
     read(offset, &mut sum)?;
     if body.value() != u64::from_le_bytes(sum) {
-        let parts = header.parts_start()..offset + CHECKSUM as u64;
-        return classify_mismatch(parts, &sum, read);
+        return Ok(classify_mismatch(&sum));
     }
     Ok(Checked::Valid(header))
 }
 
-/// Classifies the bytes `part` of the entry, which do not match their stored checksum `sum`.
-fn classify_mismatch(
-    part: Range<u64>,
-    sum: &[u8],
-    read: &mut ReadAt<'_>,
-) -> Result<Checked, LogError> {
+/// Classifies a part that does not match its stored checksum `sum`. Zeroes in the part itself prove
+/// nothing, because most pages have some.
+fn classify_mismatch(sum: &[u8]) -> Checked {
     if sum.u64_at(0) == 0 {
-        return Ok(Checked::Unwritten);
+        Checked::Unwritten
+    } else {
+        Checked::Corrupt
     }
-    let mut zeroes = 0;
-    let mut block = vec![0; BUFFER_BYTES];
-    for offset in part.clone().step_by(BUFFER_BYTES) {
-        let block = &mut block[..(part.end - offset).min(BUFFER_BYTES as u64) as usize];
-        read(offset, block)?;
-        for byte in block {
-            zeroes = if *byte == 0 { zeroes + 1 } else { 0 };
-            if zeroes == SECTOR {
-                return Ok(Checked::Unwritten);
-            }
-        }
-    }
-    Ok(Checked::Corrupt)
 }

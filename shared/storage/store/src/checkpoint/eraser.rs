@@ -28,6 +28,7 @@ use crate::checkpoint::references::referenced_by;
 use crate::checkpoint::repack::Repacker;
 use crate::checkpoint::trees::Update;
 use crate::compression_scheduler::compress;
+use crate::copied_store;
 use crate::epoch::{Epoch, newest_checkpoint, pack_directory};
 use crate::epoch_set::EpochSet;
 use crate::erasure_marker::ErasureMarker;
@@ -243,6 +244,7 @@ impl<'a> Eraser<'a> {
             self.epochs.clear_past();
             ErasureMarker::write(self.log, head)?;
             self.epochs.release_outdated();
+            copied_store::remove_tails(self.log)?;
             self.remove_temporary_segments()?;
             Ok(plan)
         })?;

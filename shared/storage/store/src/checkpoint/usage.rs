@@ -12,6 +12,7 @@ use maniac_log::{Log, segment_path};
 
 use crate::epoch::pack_directory;
 use crate::error::StoreError;
+use crate::limits::Limits;
 use crate::manifests::manifest::Manifest;
 use crate::size_limits::SizeLimits;
 
@@ -24,6 +25,8 @@ pub(crate) struct DiskUsage {
     /// The packs of the newest checkpoint.
     database_bytes: u64,
     space: Space,
+    /// The first segment that the checkpoint before the newest does not cover.
+    recent_segment: Version,
 }
 
 impl DiskUsage {
@@ -61,7 +64,9 @@ impl DiskUsage {
             .disk()
             .space(log.path())
             .map_err(StoreError::io(log.path(), "measure the file system of"))?;
+        let previous = checkpoints.iter().nth_back(1);
         Ok(DiskUsage {
+            recent_segment: previous.map_or(Version(0), |checkpoint| checkpoint.segment),
             segments,
             old_packs,
             database_bytes,
@@ -116,6 +121,14 @@ impl DiskUsage {
 
     /// Returns the largest history that satisfies the limits.
     pub(crate) fn allowance(&self, limits: SizeLimits) -> u64 {
-        limits.allowance(self.history_bytes(), self.database_bytes, self.space)
+        // Expect as much log as the last checkpoint had, whose pages are then written once more.
+        let recent_bytes = self.log_bytes_from(self.recent_segment);
+        let next_checkpoint_bytes = 2 * recent_bytes.min(Limits::default().bytes);
+        limits.allowance(
+            self.history_bytes(),
+            self.database_bytes,
+            self.space,
+            next_checkpoint_bytes,
+        )
     }
 }

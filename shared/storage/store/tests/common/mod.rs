@@ -114,6 +114,7 @@ pub(crate) fn last_segment(store: &Path) -> PathBuf {
     std::fs::read_dir(store.join("log"))
         .unwrap()
         .map(|file| file.unwrap().path())
+        .filter(|path| path.extension().is_some_and(|suffix| suffix == "wals"))
         .max()
         .unwrap()
 }
