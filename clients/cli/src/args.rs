@@ -96,7 +96,7 @@ pub(crate) enum Command {
     /// Merge one branch into another
     #[command(after_help = examples(&["merge shop.maniac dev --dry-run", "merge shop.maniac dev", "merge shop.maniac dev --rule orders=renumber", "merge app.db fix --apply"]))]
     Merge(Merge),
-    /// Undo transactions and keep the later ones. A followed file changes only with --apply
+    /// Undo transactions and keep the later ones. Nothing changes without --apply
     #[command(after_help = examples(&["revert app.db 42", "revert app.db 40..42 --table orders --apply", "revert shop.maniac 42 --dry-run"]))]
     Revert(Revert),
     /// Commit the content of another branch, a tag or an earlier version to a branch
@@ -463,7 +463,8 @@ pub(crate) struct Undo {
     /// Only print the changes that would be made
     #[arg(long)]
     pub dry_run: bool,
-    /// Change the followed file, in one transaction. Its application may be running
+    /// Make the changes of a revert, or of a merge into a followed file, in one transaction. The
+    /// application may be running
     #[arg(long)]
     pub apply: bool,
     /// Confirm that the application is stopped or takes POSIX locks, as SQLite does by default.

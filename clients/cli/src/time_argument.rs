@@ -22,6 +22,7 @@ impl Time {
     /// Returns `None` for a version number or a tag.
     pub(crate) fn parse(text: &str) -> Option<Time> {
         let text = text.trim();
+        let text = text.strip_suffix(" or before").unwrap_or(text);
         if text.parse::<u64>().is_ok() {
             return None;
         }

@@ -17,6 +17,7 @@ fn commit(rows: Vec<RowChange>) -> Commit {
         transactions: 1,
         time_ms: 0,
         spans_gap: false,
+        is_resync: false,
         schema: None,
         unreadable: None,
         tables,

@@ -132,6 +132,7 @@ impl Commits for LocalCommits {
 
         // An entry that replaces pruned ones is not in the log, and so has no size.
         let spans_gap = self.gap.take().is_some() || entry.bytes == 0;
+        let is_resync = entry.is_resync;
         let commit = read(
             &source,
             entry,
@@ -141,6 +142,7 @@ impl Commits for LocalCommits {
         )?;
         Ok(Some(Commit {
             spans_gap,
+            is_resync,
             ..commit
         }))
     }

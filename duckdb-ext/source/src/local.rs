@@ -546,7 +546,7 @@ impl LocalSource {
         let resolve = || {
             self.store()
                 .refs()
-                .resolve(self.branch, VersionRef::Time(time_ms))
+                .resolve(self.branch, VersionRef::AtOrBefore(time_ms))
         };
         let is_cluster = self.identity.kind() == SourceKind::Cluster;
         let mut resolved = resolve();

@@ -147,7 +147,7 @@ pub(super) fn refuse_ambiguous_time(
 fn time_without_zone(text: &str) -> Option<DateTime> {
     let text = text.trim();
     // A version number such as 20260501 would also parse as a date.
-    let is_time = matches!(VersionRef::parse(text), Ok(VersionRef::Time(_)));
+    let is_time = VersionRef::parse(text).is_ok_and(|at| at.time_ms().is_some());
     let has_offset = text.parse::<Timestamp>().is_ok();
     if !is_time || has_offset {
         return None;

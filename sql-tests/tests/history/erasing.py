@@ -399,7 +399,7 @@ def history_in_the_bucket(*key):
         "erase", "new.maniac", "--before", 3, "--yes", *key, code=1
     )
 
-    maniac("revert", "new.maniac", 3, *key)
+    maniac("revert", "new.maniac", 3, "--apply", *key)
     maniac("branch", "new.maniac", "then", "--at", 3, *key)
     assert "row 0" in sql("SELECT v FROM t WHERE rowid = 401", "--branch", "then", *key, path=URL)
 

@@ -2,6 +2,7 @@
 
 import contextlib
 import random
+import subprocess
 
 from branching import (
     SCALE,
@@ -16,7 +17,7 @@ from branching import (
     rows,
 )
 from cases import case, run_case
-from harness import duckdb, fails, maniac, maniac_json, value
+from harness import MANIAC, duckdb, fails, maniac, maniac_json, value
 
 SHOP = """
 CREATE TABLE orders(id INTEGER PRIMARY KEY AUTOINCREMENT, note TEXT, parent INTEGER REFERENCES orders);
@@ -288,6 +289,28 @@ def transactions_are_reverted_and_branches_reset():
 
     db.execute("BEGIN")
     fails(lambda: call(db, "reset", first), "transaction of its own")
+
+
+@case
+def smoke_a_revert_of_a_store_needs_apply():
+    """Its preview names the later commit that has read the undone value."""
+    maniac(
+        "sql",
+        "s.maniac",
+        "--create",
+        """CREATE TABLE pages(path); CREATE TABLE other(x);
+        INSERT INTO pages VALUES ('a/'); UPDATE pages SET path = 'b/'; INSERT INTO other VALUES (1);
+        INSERT INTO pages SELECT path || 'x/' FROM pages""",
+    )
+
+    done = subprocess.run([MANIAC, "revert", "s.maniac", "4"], capture_output=True, text=True)
+
+    assert done.returncode == 2, done
+    assert '"b/" -> "a/"' in done.stdout, done
+    assert "undone:\n  6  pages\nmaniac: usage: nothing has changed" in done.stderr, done
+    assert "a/" not in maniac("sql", "s.maniac", "SELECT path FROM pages")
+    maniac("revert", "s.maniac", 4, "--apply")
+    assert "a/" in maniac("sql", "s.maniac", "SELECT path FROM pages")
 
 
 run_case(globals())

@@ -195,14 +195,14 @@ def an_undo_restores_a_user_beside_a_new_one():
             add_user.format(name, 9) + "INSERT INTO posts(user_id, text) VALUES (2, 'new')"
         )
 
-        refusal = maniac("revert", f"{name}.maniac", mistake, code=CONFLICT)
+        refusal = maniac("revert", f"{name}.maniac", mistake, "--apply", code=CONFLICT)
         command = suggestion(refusal)
         if name == "bo":
             # Only the user can know that the two rows are one person.
             assert not command
             assert "identified" not in refusal
             command = ["revert", "bo.maniac", mistake, "--renumber", "--on-conflict", "ours"]
-            command += ["--rule", "users=identified by (name)"]
+            command += ["--rule", "users=identified by (name)", "--apply"]
         done = words(maniac(*command))
 
         posts = "SELECT name, text FROM posts JOIN users ON users.id = user_id ORDER BY 2"
@@ -221,7 +221,7 @@ def an_undo_does_not_restore_a_replaced_row_that_is_back():
         SELECT maniac_branch_create('dev')""")
     before = call(main, "head")
     main.executescript("DELETE FROM t; INSERT INTO t(name) VALUES ('new')")
-    undo = ["revert", "s.maniac", f"{before}..{call(main, 'head')}"]
+    undo = ["revert", "s.maniac", f"{before}..{call(main, 'head')}", "--apply"]
     open_store("s", "dev").execute("UPDATE t SET note = 'keep'")
     call(main, "merge", "dev", "renumber, theirs")
 
@@ -503,7 +503,7 @@ class History:
             return
 
         undone_range = f"{versions[index - 1]}..{versions[index]}"
-        command = ["revert", side.store, undone_range, "--branch", side.branch]
+        command = ["revert", side.store, undone_range, "--branch", side.branch, "--apply"]
         after_pruning = self.run_after_pruning(
             side, [*command, "--renumber", "--yes"], versions[index - 1 : index + 1]
         )

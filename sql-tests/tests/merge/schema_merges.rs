@@ -469,10 +469,9 @@ impl Case {
         let what = format!("{from} into {into}, {policy}");
         let state_before = state(&mut self.session);
 
-        match self
-            .session
-            .run(&format!("SELECT maniac_merge('{from}', '{policy}')"))
-        {
+        // A branch's own orphans would conflict in only one direction.
+        let merge = format!("SELECT maniac_merge('{from}', '{policy}, ignore foreign keys')");
+        match self.session.run(&merge) {
             Ok(_) => {
                 self.open(&copy);
                 assert_sound(&mut self.session, &before, &what);

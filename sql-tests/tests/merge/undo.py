@@ -262,7 +262,7 @@ def smoke_reused_keys():
 
         # Undoing the reuse first makes the older undos possible.
         for version in head, head - 1, values, cards:
-            revert(version, "--branch", "fix")
+            revert(version, "--branch", "fix", "--apply")
         assert maniac_json(
             "sql", "app.db", "--branch", "fix", "SELECT v FROM card JOIN u ON id = owner"
         ) == [{"v": "b"}]
@@ -307,7 +307,7 @@ def smoke_counters_change_once_across_branches():
 
     def undo_on(branch, version, code=0):
         maniac("branch", "app.db", branch)
-        revert(version, "--branch", branch, *rule, code=code)
+        revert(version, "--branch", branch, "--apply", *rule, code=code)
 
     def merge(branch, code=0):
         maniac("merge", "app.db", branch, *rule, "--apply", code=code)
@@ -422,7 +422,7 @@ def resync_and_branch():
     db.executescript("INSERT INTO t VALUES (1, 1); INSERT INTO t VALUES (2, 2)")
     maniac("branch", "app.db", "fix")
 
-    for flags in ["--apply", "--assume-locks"], ["--sql"], ["--branch", "fix"]:
+    for flags in ["--apply", "--assume-locks"], ["--sql"], ["--branch", "fix", "--apply"]:
         assert "several transactions" in revert(2, *flags, code=1)
 
     advice = subprocess.run(
@@ -431,7 +431,7 @@ def resync_and_branch():
     assert "--yes" in advice
     assert "--assume-locks" in advice
 
-    revert(2, "--branch", "fix", "--yes", "--table", "t", "--key", 1)
+    revert(2, "--branch", "fix", "--apply", "--yes", "--table", "t", "--key", 1)
     db.execute("INSERT INTO t VALUES (3, 3)")
     assert [row["op"] for row in maniac_json("merge", "app.db", "fix")] == ["DELETE"]
     assert maniac_json("merge", "app.db", "fix", "--apply", "--assume-locks")["rows"] == 1

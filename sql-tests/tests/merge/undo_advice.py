@@ -101,7 +101,7 @@ class Mistake:
         self.branches += 1
         branch = f"try{self.branches}"
         call(self.db, "branch_create", branch)
-        done = revert(self.store, self.version, "--branch", branch, "--json", *options)
+        done = revert(self.store, self.version, "--branch", branch, "--json", "--apply", *options)
         if done.returncode == CONFLICT:
             return None
         assert done.returncode == 0, done.stderr

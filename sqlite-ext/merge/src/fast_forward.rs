@@ -8,7 +8,6 @@ use maniac_history::difference_rows;
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_sqlite_host::{Branch, Connection};
 use maniac_store::{MergeBases, Snapshot};
-use rusqlite::config::DbConfig;
 
 use crate::apply::foreign_keys::Violations;
 use crate::error::Result;
@@ -34,8 +33,7 @@ pub(crate) fn fast_forward(
     theirs: &Snapshot,
     options: &Options,
 ) -> Result<Option<Merged>> {
-    let checks_keys = db.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY)?;
-    if !can_fast_forward(bases, Pair { ours, theirs }, options, checks_keys)? {
+    if !can_fast_forward(bases, Pair { ours, theirs }, options)? {
         return Ok(None);
     }
     if !options.is_dry_run {
@@ -55,12 +53,10 @@ pub(crate) fn fast_forward(
 }
 
 /// Returns true if taking the source's pages has the result of a merge by rows, and saves time.
-/// `checks_keys` is true if the connection enforces foreign keys.
 pub(crate) fn can_fast_forward(
     bases: &MergeBases,
     Pair { ours, theirs }: Pair<&Snapshot>,
     options: &Options,
-    checks_keys: bool,
 ) -> Result<bool> {
     let base = &bases.newest;
     let has_one_base = bases.others.is_empty() && bases.pruned.is_empty();
@@ -88,7 +84,7 @@ pub(crate) fn can_fast_forward(
         return Ok(false);
     }
     // Only a row merge lists the rows that violate a foreign key, so there must be none.
-    Ok(!checks_keys || Violations::count(&to_snapshot(theirs)?)? == 0)
+    Ok(options.ignores_foreign_keys || Violations::count(&to_snapshot(theirs)?)? == 0)
 }
 
 /// Returns true if two snapshots differ in at most [`MAX_SMALL_PAGES`] pages, or `to` is empty.

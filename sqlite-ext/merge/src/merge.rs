@@ -10,7 +10,6 @@ use maniac_sqlite_format::{TableKind, quote_identifier};
 use maniac_sqlite_host::private_connection::to_snapshot;
 use maniac_sqlite_host::{Atomic, Branch, Cause, Connection, Vfs, edit_draft};
 use maniac_store::{MergeBases, Snapshot};
-use rusqlite::config::DbConfig;
 
 use crate::apply::guard::SettingsGuard;
 use crate::check::Check;
@@ -49,17 +48,11 @@ pub fn merge(db: &Connection, branch: &Branch, source: &str, options: &Options) 
 }
 
 /// Makes the merge of the branch named `source` on a private draft, without any lock. Also returns
-/// the changes that it has made there, with the columns of `maniac_diff`. `checks_keys` is true if
-/// the real merge would run on a connection that enforces foreign keys.
+/// the changes that it has made there, with the columns of `maniac_diff`.
 ///
 /// # Errors
 /// Fails as [`merge`] does. [`Merged::outcome`] reports conflicts.
-pub fn merge_diff(
-    branch: &Branch,
-    source: &str,
-    options: &Options,
-    checks_keys: bool,
-) -> Result<(Merged, Rows)> {
+pub fn merge_diff(branch: &Branch, source: &str, options: &Options) -> Result<(Merged, Rows)> {
     let source = Incoming::Branch(source);
     let ours = branch.head()?;
     let (bases, theirs) = source.resolve(&ours)?;
@@ -75,11 +68,10 @@ pub fn merge_diff(
             theirs: &theirs,
         },
         options,
-        checks_keys,
     )? {
         (Merged::default(), theirs)
     } else {
-        preview(branch.vfs, &ours, source, options, checks_keys)?
+        preview(branch.vfs, &ours, source, options)?
     };
     // With `None`, all tables are compared.
     Ok((merged, relations::diff(&ours, &result, None)?))
@@ -105,7 +97,6 @@ pub(crate) fn merge_rows(
     source: Incoming<'_>,
     options: &Options,
 ) -> Result<Merged> {
-    let checks_keys = db.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY)?;
     // A dry run takes no lock if a draft will do. Otherwise it runs below, and is rolled back.
     if options.is_dry_run {
         let ours = branch.head()?;
@@ -117,12 +108,12 @@ pub(crate) fn merge_rows(
                 theirs: &theirs,
             },
         )? {
-            let (merged, _) = preview(branch.vfs, &ours, source, options, checks_keys)?;
+            let (merged, _) = preview(branch.vfs, &ours, source, options)?;
             return Ok(merged);
         }
     }
 
-    let guard = &SettingsGuard::new(db)?;
+    let guard = &SettingsGuard::for_merge(db, options)?;
     // Take the write lock first, so that no commit falls between the comparison and the merge.
     let atomic = Atomic::begin_immediate(db, branch.vfs)?;
     let ours = &branch.vfs.snapshot(db)?;
@@ -161,7 +152,7 @@ pub(crate) fn merge_rows(
             on_draft(
                 branch.vfs,
                 ours,
-                checks_keys,
+                options,
                 |_| Ok(sides),
                 |check| {
                     merged.viable_policies = Some(check.viable_policies(&mut merged.applied)?);
@@ -179,11 +170,10 @@ pub(crate) fn preview(
     ours: &Snapshot,
     source: Incoming<'_>,
     options: &Options,
-    checks_keys: bool,
 ) -> Result<(Merged, Snapshot)> {
     let mut merged = Merged::default();
     let read_sides = |db: &Connection| sides(db, vfs, ours, source, options);
-    let draft = on_draft(vfs, ours, checks_keys, read_sides, |check| {
+    let draft = on_draft(vfs, ours, options, read_sides, |check| {
         (merged, _) = check.run(options.policy)?;
         if merged.applied.rolled_back && !merged.is_undo {
             merged.viable_policies = Some(check.viable_policies(&mut merged.applied)?);
@@ -197,13 +187,12 @@ pub(crate) fn preview(
 fn on_draft<'m>(
     vfs: &dyn Vfs,
     ours: &Snapshot,
-    checks_keys: bool,
+    options: &Options,
     read_sides: impl FnOnce(&Connection) -> Result<Sides<'m>>,
     run: impl FnOnce(&mut Check<'_>) -> Result<()>,
 ) -> Result<Snapshot> {
     edit_draft(ours, |db| {
-        db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, checks_keys)?;
-        let guard = &SettingsGuard::new(db)?;
+        let guard = &SettingsGuard::for_merge(db, options)?;
         let sides = read_sides(db)?;
         // With `true`, the write lock is taken at once. Nobody else uses the draft.
         let atomic = Atomic::begin_immediate(db, vfs)?;

@@ -37,6 +37,8 @@ pub struct Options {
     pub(crate) may_repeat: bool,
     /// True if a pull merges different schemas, as a merge of branches does.
     pub(crate) merges_schemas: bool,
+    /// True if the result may violate foreign keys, as far as no policy causes that.
+    pub ignores_foreign_keys: bool,
     /// Present for an undo.
     pub(crate) scope: Option<Scope>,
 }
@@ -69,13 +71,14 @@ impl Options {
                 "ours" => policies.push(Policy::Ours),
                 "renumber" => options.renumbers = Renumbers::All,
                 "dry run" => options.is_dry_run = true,
+                "ignore foreign keys" => options.ignores_foreign_keys = true,
                 "merge schemas" => options.merges_schemas = true,
                 "force" => options.is_forced = true,
                 "several" => options.allows_several = true,
                 other => {
                     return Err(MergeError::BadArgument(format!(
                         "on_conflict must be 'abort', 'ours' or 'theirs', not '{other}'; it can also list 'renumber', \
-                         'dry run' and rules such as 'notes.views=sum', with commas"
+                         'dry run', 'ignore foreign keys' and rules such as 'notes.views=sum', with commas"
                     )));
                 }
             }

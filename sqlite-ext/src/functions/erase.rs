@@ -33,7 +33,9 @@ pub(crate) fn erase(call: &Call<'_>) -> VfsResult<String> {
         let first = match before {
             None => store.refresh()?,
             Some(VersionRef::Version(version)) => version,
-            Some(other) => store.refs().resolve(database.branch(), other)?,
+            Some(other) => store
+                .refs()
+                .resolve(database.branch(), other.into_bound())?,
         };
         let should_continue = call.should_continue();
         let (mut plan, mut diverged) = maniac_remote::erase(store, first, true, &should_continue)?;

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use maniac_base::{BranchId, duration};
 use maniac_merge::{MergeError, Options, SyncWarning};
-use maniac_sqlite_host::{Branch, Connection};
+use maniac_sqlite_host::Branch;
 use maniac_sync::{Origin, OriginLocation, SyncError, Transfer};
-use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
 
 use super::call::Call;
 use super::merge::{report, to_json};
@@ -117,7 +116,7 @@ pub(crate) fn background(call: &Call<'_>) -> VfsResult<Option<String>> {
         Some(text) => {
             let interval =
                 duration::parse_option("interval", text, MIN_INTERVAL).map_err(VfsError::input)?;
-            Some(start(call.db, interval, only_main(branch)?, options)?)
+            Some(start(interval, only_main(branch)?, options)?)
         }
         None => None,
     };
@@ -138,22 +137,14 @@ fn only_main(branch: Branch) -> VfsResult<Branch> {
     }
 }
 
-/// Starts a thread that pulls and pushes at an interval. It enforces foreign keys if `db` does.
-fn start(
-    db: &Connection,
-    interval: Duration,
-    main: Branch,
-    options: Options,
-) -> VfsResult<BackgroundThread> {
-    let foreign_keys = db.db_config(SQLITE_DBCONFIG_ENABLE_FKEY)?;
+/// Starts a thread that pulls and pushes at an interval.
+fn start(interval: Duration, main: Branch, options: Options) -> VfsResult<BackgroundThread> {
     // Fail now, and not in the thread, if the store has no origin.
     OriginLocation::of(&main.store)?;
     BackgroundThread::spawn("maniac-sync", move |control| {
         let mut has_failed = false;
         while control.should_continue() {
-            let error =
-                maniac_merge::sync(&main, &options, foreign_keys, &|| control.should_continue())
-                    .err();
+            let error = maniac_merge::sync(&main, &options, &|| control.should_continue()).err();
             // Another clone has pushed since the pull, which the next round resolves.
             let is_race = matches!(error, Some(MergeError::Sync(SyncError::PullFirst { .. })));
             if is_race {

@@ -61,12 +61,11 @@ pub(crate) const UNDO_SQL: TableFunction = TableFunction {
 fn merge_diff(session: &mut Session, arguments: &Arguments) -> VfsResult<Rows> {
     session.conflicts.clear();
     let source = arguments.text("source")?.unwrap_or_default();
-    let options = Options::parse(arguments.text("on_conflict")?.as_deref())?
+    let mut options = Options::parse(arguments.text("on_conflict")?.as_deref())?
         .with_renames(arguments.text("renames")?.as_deref())?;
     // Foreign keys are enforced unless the argument is 0.
-    let checks_keys = arguments.integer("foreign_keys")? != Some(0);
-    let (merged, rows) =
-        maniac_merge::merge_diff(&branch_of(session), &source, &options, checks_keys)?;
+    options.ignores_foreign_keys |= arguments.integer("foreign_keys")? == Some(0);
+    let (merged, rows) = maniac_merge::merge_diff(&branch_of(session), &source, &options)?;
     report(session, merged, rows)
 }
 

@@ -106,7 +106,9 @@ fn resolve_current_target(
     // target is the current head, which later commits move.
     let is_final = match (&target, &request.at) {
         (Err(error), _) => error.kind != Kind::NotFound,
-        (Ok(_), Some(VersionRef::Time(time_ms))) => *time_ms < store.last_time_ms(),
+        (Ok(_), Some(VersionRef::Time(time_ms) | VersionRef::AtOrBefore(time_ms))) => {
+            *time_ms < store.last_time_ms()
+        }
         (Ok(_), Some(_)) => true,
         (Ok(_), None) => !request.has_no_locks,
     };

@@ -10,6 +10,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::advice;
+use super::later_commits;
 use super::undo;
 use crate::args::Selection;
 use crate::args::{Merge, Policy, Reset, Revert, Undo};
@@ -101,16 +102,12 @@ pub(crate) fn merge(context: &Context, args: &Merge) -> Result {
             "a merge takes --sql only into a followed file",
         ));
     }
-    if flags.ignore_foreign_keys {
-        session
-            .connection()
-            .pragma_update(None, "foreign_keys", false)?;
-    }
 
     let renames = flags.renames.to_json().to_string();
     let merge = |policy: &Policy, mode: RunMode| {
         let options = policy.with(&[
             (flags.renumber, "renumber"),
+            (flags.ignore_foreign_keys, "ignore foreign keys"),
             (mode == RunMode::DryRun, "dry run"),
         ]);
         session.json(
@@ -190,9 +187,7 @@ pub(crate) fn revert(context: &Context, args: &Revert) -> Result {
     let flags = &args.undo;
     let done = &format!("Reverted {}", args.version);
     let (session, store) = &open(context, &args.store, args.branch.as_deref(), flags)?;
-    // Without `--apply`, the revert of a followed file is a preview too.
-    let is_preview =
-        !flags.sql && (flags.dry_run || (!flags.apply && undo::followed_file(session)?.is_some()));
+    let is_preview = !flags.sql && (flags.dry_run || !flags.apply);
     let request = json!({"revert": args.version, "table": args.rows.table, "key": args.rows.key});
     let command = UndoCommand {
         context,
@@ -258,7 +253,7 @@ impl UndoCommand<'_> {
         request.to_string()
     }
 
-    /// Changes a branch at once, and a followed file only with `--apply`.
+    /// Makes the changes with `--apply`, and otherwise prints them.
     fn run(&self, policy: &Policy, done: &str) -> Result {
         let UndoCommand {
             context,
@@ -272,8 +267,7 @@ impl UndoCommand<'_> {
         if flags.sql {
             return undo::print_sql(context, session, &request);
         }
-        // A branch is changed at once, and a followed file only with `--apply`.
-        if !flags.dry_run && (flags.apply || file.is_none()) {
+        if flags.apply && !flags.dry_run {
             // A followed file is changed through a connection of its own.
             let file_session = if file.is_some() {
                 Some(undo::open_file(context, session, store, flags)?)
@@ -294,6 +288,16 @@ impl UndoCommand<'_> {
             return self.refuse(session, policy, failure);
         }
         print_resolved(context, session)?;
+        if let Some(versions) = self.request["revert"].as_str() {
+            later_commits::print(context, session, versions)?;
+        }
+        // A script that expects a store to change must not go on as if it had.
+        if file.is_none() && !flags.dry_run {
+            return Err(Failure::new(
+                FailureKind::Usage,
+                "nothing has changed: add --apply to make these changes, or --dry-run to only see them",
+            ));
+        }
         if context.output.json {
             return Ok(());
         }

@@ -5,6 +5,7 @@ pub(crate) mod cluster;
 pub(crate) mod diff;
 pub(crate) mod erase;
 pub(crate) mod history;
+mod later_commits;
 pub(crate) mod log;
 pub(crate) mod maintenance;
 pub(crate) mod merge;

@@ -1,6 +1,5 @@
 //! The subcommands for clones: `clone`, `pull`, `push` and `sync`.
 
-use std::path::Path;
 use std::time::Duration;
 
 use serde::Deserialize;
@@ -34,15 +33,6 @@ struct SyncWarning {
     remedy: String,
 }
 
-/// Opens `main` with foreign keys enforced, because a pull must not leave rows without parents.
-fn open(context: &Context, store: &Path) -> Result<Session> {
-    let session = context.write(store, None)?;
-    session
-        .connection()
-        .pragma_update(None, "foreign_keys", true)?;
-    Ok(session)
-}
-
 pub(crate) fn clone(context: &Context, args: CloneArgs) -> Result {
     let arguments = (
         &args.url,
@@ -58,7 +48,7 @@ pub(crate) fn clone(context: &Context, args: CloneArgs) -> Result {
 }
 
 pub(crate) fn pull(context: &Context, args: &Pull) -> Result {
-    let session = open(context, &args.store)?;
+    let session = context.write(&args.store, None)?;
     let pull = |policy: &Policy, mode: RunMode| {
         let options = policy.with(&[
             (args.renumber, "renumber"),
@@ -79,7 +69,7 @@ pub(crate) fn pull(context: &Context, args: &Pull) -> Result {
 }
 
 pub(crate) fn push(context: &Context, args: Push) -> Result {
-    let summary: Verbatim<PushSummary> = open(context, &args.store)?.json(
+    let summary: Verbatim<PushSummary> = context.write(&args.store, None)?.json(
         "SELECT maniac_push(?, ?)",
         (&args.url, options_text(args.options.as_ref())),
     )?;
@@ -115,7 +105,7 @@ fn check(context: &Context, session: &Session) -> Result {
 
 /// Syncs until a signal arrives, and reports each new error on standard error.
 pub(crate) fn run(context: &Context, args: &SyncArgs) -> Result {
-    let session = open(context, &args.store)?;
+    let session = context.write(&args.store, None)?;
     if args.check {
         return check(context, &session);
     }

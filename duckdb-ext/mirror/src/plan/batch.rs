@@ -46,7 +46,9 @@ impl Planner<'_> {
         let mut previous = from;
         for commit in commits {
             // A commit that stands for pruned or unreadable ones leaves a gap in all histories.
-            if commit.spans_gap {
+            if commit.is_resync {
+                self.mapper.add_unrecorded(previous, commit.version);
+            } else if commit.spans_gap {
                 self.mapper.add_gaps(previous, commit.version);
             }
             self.follow_schema(commit, previous, recovery)?;

@@ -388,9 +388,13 @@ impl Mapper {
 
     /// Records that all histories skip the versions between two others, if there are any.
     pub(crate) fn add_gaps(&mut self, after: Version, until: Version) {
-        if until <= after.next() {
-            return;
+        if until > after.next() {
+            self.add_unrecorded(after, until);
         }
+    }
+
+    /// Records that all histories lack what has happened between two versions.
+    pub(crate) fn add_unrecorded(&mut self, after: Version, until: Version) {
         for (table, _) in self.mappings().clone().iter() {
             let table = Name::from(table);
             // The history of a lost table has an open gap, or no more rows to miss.
@@ -404,6 +408,13 @@ impl Mapper {
             let Some(history) = self.mappings().history_of(&table) else {
                 continue;
             };
+            // Each run of a short job adds a gap, so join those that meet.
+            let meets =
+                |gap: &&mut HistoryGap| gap.history == history.name && gap.until == Some(after.0);
+            if let Some(gap) = self.gaps_mut().iter_mut().find(meets) {
+                gap.until = Some(until.0);
+                continue;
+            }
             self.gaps_mut().push(HistoryGap {
                 history: history.name,
                 table: Some(table),

@@ -127,6 +127,7 @@ mod tests {
             transactions: 1,
             time_ms: 0,
             spans_gap: false,
+            is_resync: false,
             schema: (!schema.is_empty()).then_some(schema),
             unreadable: None,
             tables: what

@@ -201,6 +201,8 @@ pub struct Commit {
     pub time_ms: i64,
     /// Whether the commit stands for transactions that were pruned or cannot be read.
     pub spans_gap: bool,
+    /// Whether it stands for the transactions that a file got while nothing followed it.
+    pub is_resync: bool,
     /// Set if the schema has changed. The list is empty if no table is affected, as with an index.
     pub schema: Option<Vec<TableChange>>,
     /// The reason why the changes cannot be read. The next readable commit includes them.

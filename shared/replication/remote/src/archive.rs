@@ -91,7 +91,7 @@ fn read(request: &ArchiveRequest<'_>, receive: Receiver<'_>) -> Result<(), Remot
     checkpoints.retain(|checkpoint| checkpoint.version < oldest);
     let is_early_enough = |checkpoint: &StoredCheckpoint| match request.wanted {
         VersionRef::Version(version) => checkpoint.version <= *version,
-        VersionRef::Time(ms) => checkpoint.time_ms <= *ms,
+        VersionRef::Time(ms) | VersionRef::AtOrBefore(ms) => checkpoint.time_ms <= *ms,
         VersionRef::Tag(_) => false,
     };
     let last_early = checkpoints.iter().rposition(is_early_enough);

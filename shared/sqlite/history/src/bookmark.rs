@@ -90,7 +90,10 @@ impl Bookmark {
         // A restored history has nothing between its fork and the time of the abandoned commit, so
         // the version at that time is the last one that both histories have.
         // A failure means that the history does not show which version was the head at that time.
-        let version_then = store.refs().resolve(branch, VersionRef::Time(time_ms)).ok();
+        let version_then = store
+            .refs()
+            .resolve(branch, VersionRef::AtOrBefore(time_ms))
+            .ok();
         let common = version_then.filter(|then| *then < version);
         // That version counts as evidence only if its entry still exists.
         let is_confirmed = match common {

@@ -125,7 +125,7 @@ impl Archive {
             let index = epoch.index.read();
             match wanted {
                 VersionRef::Version(version) => (index.start()..index.last()).contains(version),
-                VersionRef::Time(ms) => {
+                VersionRef::Time(ms) | VersionRef::AtOrBefore(ms) => {
                     (index.checkpoint_ms().unwrap_or(i64::MIN)..index.last_time_ms()).contains(ms)
                 }
                 // Callers resolve a tag to its version before they read.

@@ -91,6 +91,16 @@ pub enum StoreError {
         "the version at {asked} is not known, because the clock was wrong near version {near}: give a version"
     )]
     WrongClock { asked: String, near: Version },
+    /// The time lies between two versions, while nothing recorded the commits of a followed file.
+    #[error(
+        "the state at {asked} is not known, because the file was not followed between the versions {before} and \
+         {after}. Give one of them, or write '{asked} or before' for the earlier one"
+    )]
+    InGap {
+        asked: String,
+        before: Version,
+        after: Version,
+    },
     /// The text is not a version, a time or a valid tag name.
     #[error(
         "\"{asked}\" is neither a version nor an ISO-8601 time such as 2026-01-31T12:00:00Z, and cannot be a tag"
@@ -311,6 +321,7 @@ impl StoreError {
             | StoreError::Future { .. }
             | StoreError::BeforeHistory { .. }
             | StoreError::WrongClock { .. }
+            | StoreError::InGap { .. }
             | StoreError::NoSuchTag { .. }
             | StoreError::HistoryPruned { .. }
             | StoreError::PartlyDownloaded { .. } => Kind::NotFound,

@@ -158,7 +158,7 @@ impl<'a> Refs<'a> {
     ///
     /// # Errors
     /// `Future`, `BeforeHistory` or `HistoryPruned` outside the stored history, `NoSuchTag` or
-    /// `TagOfAnother` for a tag, and `WrongClock` if a time is ambiguous.
+    /// `TagOfAnother` for a tag, and `WrongClock` or `InGap` if a time is ambiguous.
     pub fn resolve(
         &self,
         branch: BranchId,
@@ -192,6 +192,7 @@ impl<'a> Refs<'a> {
         };
 
         // Turn the reference into a version of the store.
+        let mut time_search = None;
         let last = match *version_ref {
             VersionRef::Version(version) if version > head => {
                 return Err(future(format!("version {version}")));
@@ -222,14 +223,14 @@ impl<'a> Refs<'a> {
                 }
                 tag.version
             }
-            VersionRef::Time(ms) if ms > self.log.disk().now_ms() => {
+            VersionRef::Time(ms) | VersionRef::AtOrBefore(ms) if ms > self.log.disk().now_ms() => {
                 return Err(future(time_text(ms)));
             }
             // `finish` fails if commits with wrong times make the answer ambiguous.
-            VersionRef::Time(ms) => self
-                .epochs
-                .search_time(&epoch, ms, reach)?
-                .finish(self.store.now_ms())?,
+            VersionRef::Time(ms) | VersionRef::AtOrBefore(ms) => {
+                let search = self.epochs.search_time(&epoch, ms, reach)?;
+                time_search.insert(search).finish(self.store.now_ms())?
+            }
         };
 
         // Find the branch's newest commit as of that version.
@@ -240,7 +241,7 @@ impl<'a> Refs<'a> {
         };
         // The time precedes the branch's first commit. Report when the history starts, instead of
         // returning an empty database.
-        if let VersionRef::Time(ms) = *version_ref
+        if let Some(ms) = version_ref.time_ms()
             && visible <= start
             && state.head > visible
         {
@@ -255,6 +256,20 @@ impl<'a> Refs<'a> {
                 time_text(ms),
                 first.unwrap_or_default(),
             ));
+        }
+
+        // A resync stands for commits whose times are unknown.
+        if let (VersionRef::Time(_), Some(search)) = (version_ref, time_search)
+            && let Some(next) = self
+                .store
+                .entries(branch, last)?
+                .transactions()
+                .headers()
+                .next()
+            && let next = next?
+            && next.is_resync()
+        {
+            search.refuse_gap(visible, next.version)?;
         }
         Ok(visible)
     }
@@ -547,7 +562,7 @@ impl<'a> Refs<'a> {
             Retention::Time(ms) => self.log.disk().now_ms().saturating_sub_unsigned(ms),
         };
         let oldest = self.epochs.retry_if_pruned(|| {
-            self.resolve_once(branch, &VersionRef::Time(since_ms), Reach::Local)
+            self.resolve_once(branch, &VersionRef::AtOrBefore(since_ms), Reach::Local)
         });
         match oldest {
             // The retention reaches back beyond the stored history, so it covers every version.

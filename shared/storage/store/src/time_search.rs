@@ -81,6 +81,22 @@ impl TimeSearch {
         self.best
     }
 
+    /// Fails if the wanted time precedes the resync `next`, unless the commit that was found has
+    /// exactly that time.
+    ///
+    /// # Errors
+    /// `InGap`, which names the version `before` the gap.
+    pub fn refuse_gap(&self, before: Version, next: Version) -> Result<(), StoreError> {
+        if self.best_ms == self.wanted_ms {
+            return Ok(());
+        }
+        Err(StoreError::InGap {
+            asked: time_text(self.wanted_ms),
+            before,
+            after: next,
+        })
+    }
+
     /// Returns the time of the commit after the one that was found.
     pub fn next_ms(&self) -> Option<i64> {
         self.next
@@ -90,7 +106,7 @@ impl TimeSearch {
     ///
     /// # Errors
     /// `WrongClock` if the answer depends on a commit whose time is wrong.
-    pub fn finish(self, now_ms: i64) -> Result<Version, StoreError> {
+    pub fn finish(&self, now_ms: i64) -> Result<Version, StoreError> {
         let is_next_in_future = self
             .next
             .is_some_and(|next| next > now_ms.saturating_add(CLOCK_TOLERANCE_MS));

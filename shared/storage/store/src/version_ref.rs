@@ -11,15 +11,37 @@ use crate::error::StoreError;
 pub enum VersionRef {
     /// A version number.
     Version(Version),
-    /// Milliseconds since 1970-01-01 UTC.
+    /// The state at this many milliseconds since 1970-01-01 UTC. A time in a gap has none.
     Time(i64),
+    /// The last version that was recorded at or before such a time.
+    AtOrBefore(i64),
     /// The name of a tag.
     Tag(String),
 }
 
+/// Follows a time to accept the last version before a gap.
+const OR_BEFORE: &str = " or before";
+
 impl VersionRef {
+    /// Returns the reference as the bound of a range, which may lie in a gap.
+    #[must_use]
+    pub fn into_bound(self) -> VersionRef {
+        match self {
+            VersionRef::Time(ms) => VersionRef::AtOrBefore(ms),
+            other => other,
+        }
+    }
+
+    /// Returns the time, unless this is a version or a tag.
+    pub fn time_ms(&self) -> Option<i64> {
+        match self {
+            VersionRef::Time(ms) | VersionRef::AtOrBefore(ms) => Some(*ms),
+            VersionRef::Version(_) | VersionRef::Tag(_) => None,
+        }
+    }
+
     /// Parses a decimal version, an ISO-8601 date or time (UTC by default), an age such as
-    /// `2 hours ago`, or a tag name.
+    /// `2 hours ago`, either of those followed by `or before`, or a tag name.
     ///
     /// # Errors
     /// `BadVersionRef` if the text is none of these.
@@ -27,6 +49,11 @@ impl VersionRef {
         let text = text.trim();
         if let Ok(version) = text.parse() {
             return Ok(VersionRef::Version(Version(version)));
+        }
+        if let Some(time) = text.strip_suffix(OR_BEFORE)
+            && let Ok(VersionRef::Time(ms)) = VersionRef::parse(time)
+        {
+            return Ok(VersionRef::AtOrBefore(ms));
         }
         if let Some(age) = text
             .strip_suffix(" ago")
@@ -107,6 +134,10 @@ mod tests {
         assert_eq!(time("1970-01-01 00:00:01.250"), VersionRef::Time(1250));
         assert_eq!(time("1970-01-01T01:00:00+01:00"), VersionRef::Time(0));
         assert_eq!(time("1970-01-02"), VersionRef::Time(86_400_000));
+        assert_eq!(
+            time("1970-01-02 or before"),
+            VersionRef::AtOrBefore(86_400_000)
+        );
         assert_eq!(time("yesterday"), VersionRef::Tag("yesterday".into()));
     }
 

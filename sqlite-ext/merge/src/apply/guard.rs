@@ -5,6 +5,7 @@ use maniac_sqlite_host::Connection;
 use rusqlite::config::DbConfig;
 
 use crate::error::Result;
+use crate::options::Options;
 
 /// The settings that give the same changes the same effect on every connection:
 ///
@@ -31,14 +32,14 @@ const FLAGS: [(&str, bool); 5] = [
 ];
 
 /// Changes connection settings, and restores them when dropped.
-pub(crate) struct Settings<'c> {
+pub(super) struct Settings<'c> {
     db: &'c Connection,
     /// The values to restore.
     earlier: Vec<(DbConfig, bool)>,
 }
 
 impl<'c> Settings<'c> {
-    pub(crate) fn set(
+    pub(super) fn set(
         db: &'c Connection,
         settings: &[(DbConfig, bool)],
     ) -> rusqlite::Result<Settings<'c>> {
@@ -68,7 +69,8 @@ impl Drop for Settings<'_> {
 /// `CONFIGURATION` and `FLAGS` until it is dropped.
 pub(crate) struct SettingsGuard<'c> {
     db: &'c Connection,
-    settings: Settings<'c>,
+    _settings: Settings<'c>,
+    checks_foreign_keys: bool,
     flags: Vec<(&'static str, bool)>,
     last_insert_rowid: i64,
 }
@@ -76,10 +78,11 @@ pub(crate) struct SettingsGuard<'c> {
 impl<'c> SettingsGuard<'c> {
     pub(crate) fn new(db: &'c Connection) -> Result<SettingsGuard<'c>> {
         let last_insert_rowid = db.last_insert_rowid();
-        let settings = Settings::set(db, &CONFIGURATION)?;
+        let checks_foreign_keys = db.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY)?;
         let mut guard = SettingsGuard {
             db,
-            settings,
+            _settings: Settings::set(db, &CONFIGURATION)?,
+            checks_foreign_keys,
             flags: Vec::new(),
             last_insert_rowid,
         };
@@ -96,12 +99,16 @@ impl<'c> SettingsGuard<'c> {
         Ok(guard)
     }
 
-    /// Returns true if the connection enforced foreign keys before the guard was created.
+    /// Like [`SettingsGuard::new`], but the options decide about foreign keys, and not the connection.
+    pub(crate) fn for_merge(db: &'c Connection, options: &Options) -> Result<SettingsGuard<'c>> {
+        let mut guard = SettingsGuard::new(db)?;
+        guard.checks_foreign_keys = !options.ignores_foreign_keys;
+        Ok(guard)
+    }
+
+    /// Returns true if the changes must satisfy the foreign keys.
     pub(crate) fn foreign_keys(&self) -> bool {
-        self.settings
-            .earlier
-            .iter()
-            .any(|setting| matches!(setting, (DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, true)))
+        self.checks_foreign_keys
     }
 }
 

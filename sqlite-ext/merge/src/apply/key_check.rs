@@ -37,7 +37,7 @@ struct Conditions {
 impl Conditions {
     fn method(self) -> Method {
         // A policy can remove a row that others refer to, so under one the keys are checked even if
-        // the connection does not enforce them.
+        // the caller has asked to ignore them.
         if !self.is_enforced && self.policy == Policy::Abort {
             Method::Skip
         } else if self.resolves_constraints {

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use maniac_sqlite_host::{Branch, Connection, private_connection};
 use maniac_sync::{Origin, OriginLocation, SyncError, Tracking};
-use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
 
 use crate::conflict::Conflict;
 use crate::error::{MergeError, Result};
@@ -175,18 +174,11 @@ pub fn push(main: &Branch, origin: &Origin<'_>) -> Result<bool> {
 }
 
 /// Pulls and pushes on a connection of its own, and repeats both if another clone pushes first.
-/// `foreign_keys` says whether that connection enforces foreign keys.
 ///
 /// # Errors
 /// `Conflicts`, `Sync` if the push fails, or an error of [`pull`].
-pub fn sync(
-    main: &Branch,
-    options: &Options,
-    foreign_keys: bool,
-    should_continue: &dyn Fn() -> bool,
-) -> Result<()> {
+pub fn sync(main: &Branch, options: &Options, should_continue: &dyn Fn() -> bool) -> Result<()> {
     let db = private_connection::to_branch(&main.store, main.id)?;
-    db.set_db_config(SQLITE_DBCONFIG_ENABLE_FKEY, foreign_keys)?;
     // The connection that has started the sync may be closing while it holds the write lock, so
     // wait briefly for that lock.
     db.busy_timeout(Duration::from_secs(1))?;

@@ -175,8 +175,7 @@ impl Undo {
     ) -> Result<(Merged, Duration)> {
         let file = writable_file(&main.store)?;
         let policy = self.options.policy;
-        let _foreign_keys = self.enforce_foreign_keys(db)?;
-        let guard = &SettingsGuard::new(db)?;
+        let guard = &SettingsGuard::for_merge(db, &self.options)?;
         let plan_current_state = || {
             check_indexes(db, &file)?;
             catch_up()?;

@@ -7,11 +7,9 @@ use maniac_base::{BranchId, Kind, PageSource, Version};
 use maniac_history::relations::{self, Rows};
 use maniac_sqlite_host::{Branch, Connection};
 use maniac_store::{Snapshot, VersionRef};
-use rusqlite::config::DbConfig;
 use serde_json::{Map, Value};
 
 use super::computed::tables_with_formulas;
-use crate::apply::guard::Settings;
 use crate::error::{MergeError, Result};
 use crate::merge::{merge_rows, preview};
 use crate::options::Options;
@@ -26,7 +24,6 @@ pub struct Undo {
     /// Otherwise, the name of the merged branch.
     merged: String,
     pub(super) options: Options,
-    pub(super) checks_foreign_keys: bool,
 }
 
 fn invalid<T>(message: impl Into<String>) -> Result<T> {
@@ -101,18 +98,18 @@ impl Undo {
                 "reverting the first copy of the file would drop its tables: choose a later version",
             );
         }
+        options.ignores_foreign_keys |= !checks_foreign_keys;
         options.scope = Some(Scope {
             is_of_file,
             is_revert: reverted.is_some(),
             is_forced: options.is_forced,
-            ignores_foreign_keys: !checks_foreign_keys,
+            ignores_foreign_keys: options.ignores_foreign_keys,
             ..scope
         });
         Ok(Undo {
             reverted,
             merged: merged.unwrap_or_default(),
             options,
-            checks_foreign_keys,
         })
     }
 
@@ -121,7 +118,6 @@ impl Undo {
     /// # Errors
     /// Fails as [`crate::merge()`] does.
     pub fn apply_to_branch(&self, db: &Connection, branch: &Branch) -> Result<Merged> {
-        let _foreign_keys = self.enforce_foreign_keys(db)?;
         merge_rows(db, branch, self.source(), &self.options)
     }
 
@@ -139,13 +135,7 @@ impl Undo {
 
     /// Applies the undo to a private draft of `ours`, and also returns that draft.
     pub(super) fn draft(&self, branch: &Branch, ours: &Snapshot) -> Result<(Merged, Snapshot)> {
-        let outcome = preview(
-            branch.vfs,
-            ours,
-            self.source(),
-            &self.options,
-            self.checks_foreign_keys,
-        );
+        let outcome = preview(branch.vfs, ours, self.source(), &self.options);
         // SQLite reports corruption if it must remove an index entry that it computes differently.
         if let Err(error) = &outcome
             && error.kind() == Kind::Corrupt
@@ -160,17 +150,6 @@ impl Undo {
             return Err(MergeError::UnsafeFile { file, reason });
         }
         outcome
-    }
-
-    /// Turns the enforcement of foreign keys on or off as requested, until the result is dropped.
-    pub(super) fn enforce_foreign_keys<'c>(&self, db: &'c Connection) -> Result<Settings<'c>> {
-        Ok(Settings::set(
-            db,
-            &[(
-                DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY,
-                self.checks_foreign_keys,
-            )],
-        )?)
     }
 
     /// Returns the changes that the undo brings in, as the source of a merge.
@@ -203,7 +182,14 @@ pub fn revert(db: &Connection, branch: &Branch, version: i64, options: &Options)
 fn reverted(branch: &Branch, versions: &str, options: &Options) -> Result<[Snapshot; 2]> {
     let Branch { store, id, .. } = branch;
     if let Some((from, to)) = versions.split_once("..") {
-        let at = |text| store.snapshot(*id, store.refs().resolve(*id, VersionRef::parse(text)?)?);
+        let at = |text| {
+            store.snapshot(
+                *id,
+                store
+                    .refs()
+                    .resolve(*id, VersionRef::parse(text)?.into_bound())?,
+            )
+        };
         let before = at(from)?;
         // A range without an end, such as `5..`, reaches the head.
         let after = if to.is_empty() {

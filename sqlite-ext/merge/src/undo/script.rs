@@ -86,7 +86,11 @@ impl Undo {
         let lines: Rows = if applied.rolled_back {
             Box::new(std::iter::empty())
         } else {
-            let Frame { head, tail } = frame(&plan, &*schema_of(ours)?, self.checks_foreign_keys)?;
+            let Frame { head, tail } = frame(
+                &plan,
+                &*schema_of(ours)?,
+                !self.options.ignores_foreign_keys,
+            )?;
             let lines = head
                 .into_iter()
                 .map(Ok)

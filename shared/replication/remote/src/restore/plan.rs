@@ -48,7 +48,9 @@ pub(crate) fn plan_restore<'a>(
             return Err(out_of_range(format!("version {asked}")));
         }
         Some(VersionRef::Version(asked)) => (*asked, i64::MAX, format!("version {asked}")),
-        Some(VersionRef::Time(ms)) => (search_limit(state, *ms), *ms, time_text(*ms)),
+        Some(VersionRef::Time(ms) | VersionRef::AtOrBefore(ms)) => {
+            (search_limit(state, *ms), *ms, time_text(*ms))
+        }
         Some(VersionRef::Tag(_)) => unreachable!("a tag stands for a version"),
     };
 

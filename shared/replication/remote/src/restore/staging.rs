@@ -10,10 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use maniac_base::{Kind, Version};
+use maniac_base::{BranchId, Kind, Version};
 use maniac_disk::os::process_access;
 use maniac_disk::{Access, Disk, Open};
-use maniac_log::{LogError, segment_path, shorten, visit_headers};
+use maniac_log::{EntryKind, LogError, segment_path, shorten, visit_headers};
 use maniac_store::{
     GivenKey, KeyChoice, LogSlice, ORIGIN, OpenOptions, Store, StoreError, Task, TaskLock,
     TimeSearch, VersionRef, check_staging, time_text,
@@ -261,7 +261,7 @@ pub(crate) fn restore_from(
         });
     }
     // The requested time precedes the first commit.
-    if let Some(VersionRef::Time(ms)) = at
+    if let Some(ms) = at.and_then(VersionRef::time_ms)
         && version == Version(0)
     {
         files::remove_directory(disk, &staging)?;
@@ -269,7 +269,7 @@ pub(crate) fn restore_from(
         let newest = state.root.end.version;
         return Err(RemoteError::OutOfRange {
             url,
-            asked: time_text(*ms),
+            asked: time_text(ms),
             oldest: Version(1),
             newest,
         });
@@ -554,11 +554,12 @@ fn assemble(
         )?;
     }
 
-    let Some(VersionRef::Time(ms)) = at else {
+    let Some(time @ (VersionRef::Time(ms) | VersionRef::AtOrBefore(ms))) = at else {
         return finish(bucket, staging, &plan, at, attempt);
     };
     // Only the downloaded log maps a time to a version. Assemble the store again for that version.
-    let version = version_at(bucket.shared_disk(), staging, state, &plan, *ms)?;
+    let (search, next_resync) = search_time(bucket.shared_disk(), staging, state, &plan, *ms)?;
+    let version = search.finish(disk.now_ms())?;
     if version == Version(0) {
         // The time precedes the first commit, which the caller reports.
         return Ok(Assembled {
@@ -566,18 +567,22 @@ fn assemble(
             oldest_reference: None,
         });
     }
+    if let (VersionRef::Time(_), Some(resync)) = (time, next_resync) {
+        search.refuse_gap(version, resync)?;
+    }
     let at = VersionRef::Version(version);
     assemble(bucket, state, staging, Some(&at), attempt, progress)
 }
 
-/// Searches the downloaded log for the version at a time.
-fn version_at(
+/// Searches the downloaded log for the version at a time. Also returns the next transaction of
+/// `main`, if that is a resync.
+fn search_time(
     disk: &Arc<dyn Disk>,
     staging: &Path,
     state: &BucketState,
     plan: &RestorePlan<'_>,
     time_ms: i64,
-) -> Result<Version, StoreError> {
+) -> Result<(TimeSearch, Option<Version>), StoreError> {
     let (start_version, start_ms) = match plan.checkpoint {
         Some(checkpoint) => (checkpoint.version, checkpoint.time_ms),
         None => (Version(0), time_ms),
@@ -598,14 +603,23 @@ fn version_at(
     let key = ambient_key(staging)?;
     let segments_of_slices = plan.slices.iter().map(|stored| stored.slice.segment);
     let segments: BTreeSet<Version> = segments_of_slices.chain([plan.last]).collect();
+    let mut next_on_main = None;
     for segment in segments {
         visit_headers(disk, (staging, key.as_ref()), segment, |header| {
             if header.version > start_version {
                 search.visit(header.version, header.time_ms);
             }
+            let is_of_main =
+                header.branch == BranchId::MAIN && header.kind == Some(EntryKind::Transaction);
+            if header.version <= search.found() {
+                next_on_main = None;
+            } else if is_of_main {
+                next_on_main.get_or_insert(*header);
+            }
         })?;
     }
-    search.finish(disk.now_ms())
+    let next_resync = next_on_main.filter(|header| header.is_resync());
+    Ok((search, next_resync.map(|header| header.version)))
 }
 
 /// Returns the staging directory for a target. Fails unless the target is absent or empty.

@@ -45,7 +45,9 @@ impl Point {
             Point::Version(number) => Ok(Version((*number).max(0) as u64)),
             Point::Text(text) => match text.trim().parse() {
                 Ok(number) => Point::Version(number).version(store, branch),
-                Err(_) => Ok(store.refs().resolve(branch, VersionRef::parse(text)?)?),
+                Err(_) => Ok(store
+                    .refs()
+                    .resolve(branch, VersionRef::parse(text)?.into_bound())?),
             },
         }
     }
@@ -68,7 +70,7 @@ impl Point {
             // A migration gives one name to its branch and to a tag, and always means the branch.
             VersionRef::Tag(name) if name.starts_with(RESERVED_PREFIX) => false,
             VersionRef::Tag(name) => store.refs().tags()?.iter().any(|tag| tag.name == name),
-            VersionRef::Version(_) | VersionRef::Time(_) => true,
+            VersionRef::Version(_) | VersionRef::Time(_) | VersionRef::AtOrBefore(_) => true,
         };
         if has_other_meaning {
             return Err(HistoryError::AmbiguousPoint {

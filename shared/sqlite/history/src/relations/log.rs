@@ -111,13 +111,13 @@ fn bound(
     let Point::Text(text) = point else {
         return point.version(store, branch);
     };
-    let VersionRef::Time(ms) = VersionRef::parse(text)? else {
+    let Some(ms) = VersionRef::parse(text)?.time_ms() else {
         return point.version(store, branch);
     };
-    match store
-        .refs()
-        .resolve(branch, VersionRef::Time(ms.saturating_sub(earlier_ms)))
-    {
+    match store.refs().resolve(
+        branch,
+        VersionRef::AtOrBefore(ms.saturating_sub(earlier_ms)),
+    ) {
         Err(StoreError::BeforeHistory { .. }) => Ok(Version(0)),
         Err(StoreError::Future { .. }) => Ok(store.head()),
         version => Ok(version?),

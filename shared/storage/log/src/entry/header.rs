@@ -111,6 +111,15 @@ impl Header {
             && u64::from(self.schema_len) + self.changeset_len + u64::from(self.note_len) == 0
     }
 
+    /// Returns true for a [resync](crate::TransactionNote::is_resync), without reading its note,
+    /// which may be encrypted. No other note has one byte, or nine in a bulk transaction.
+    pub fn is_resync(&self) -> bool {
+        let tag_bytes = if self.encrypted { TAG as u32 } else { 0 };
+        let is_bulk = self.fast_forward && self.frames == 0;
+        let resync_bytes = if is_bulk { 9 } else { 1 };
+        self.kind == Some(EntryKind::Transaction) && self.note_len == resync_bytes + tag_bytes
+    }
+
     /// Returns the newest version that was certainly durable before this entry was written.
     pub(crate) fn durable_before(&self) -> Version {
         match self.unsynced {
