@@ -351,7 +351,7 @@ fn identity_follows_a_row_that_returns() {
 let insert = "INSERT INTO p(v) VALUES ('a')";
     check(Operation::Merge, deleted, &[
         (reset, reset, "SELECT * FROM p", &[("abort", "1,a"), ("renumber", "1,a")]),
-        (insert, insert, "SELECT * FROM p", &[("abort", "1,a"), ("renumber", "1,a 2,a")]),
+        (insert, insert, "SELECT * FROM p", &[("abort", "!it may be two"), ("ours", "1,a"), ("renumber", "1,a 2,a")]),
     ]);
 }
 
@@ -363,6 +363,37 @@ fn identity_needs_a_declaration_once_the_log_is_pruned() {
         ("ours", "!t=ids not reused"), ("theirs", "!t=ids not reused"),
         ("t=ids not reused", "nut,b saw,b"), ("t=identified by (name)", "nut,b saw,b"),
     ])]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn rows_that_change_alike_conflict_if_that_may_have_happened_twice() {
+    let setup = "CREATE TABLE items(id INTEGER PRIMARY KEY, stock INT, name TEXT, sold BOOLEAN);
+        INSERT INTO items VALUES (1, 10, 'tea', 0); CREATE TABLE events(what);
+        CREATE TABLE tags(name TEXT PRIMARY KEY); CREATE TABLE users(id INTEGER PRIMARY KEY, name UNIQUE)";
+    let items = "SELECT id, stock, name, sold FROM items";
+    let sell = "UPDATE items SET stock = stock - 1";
+    let migrate = |table: &str| format!("BEGIN; CREATE TABLE {table}(x); UPDATE items SET stock = stock * 100;
+        INSERT INTO items VALUES (2, 0, 'new', 0); COMMIT");
+    let alike = |sql, query, outcomes: &[(&str, &str)]| check(Operation::Merge, setup, &[(sql, sql, query, outcomes)]);
+
+    alike(sell, items, &[
+        ("abort", "!may be two steps"), ("items.stock=sum", "1,8,tea,0"), ("items.stock=ours", "1,9,tea,0"), ("theirs", "1,9,tea,0"),
+    ]);
+    alike("INSERT INTO items(stock) VALUES (5)", "SELECT sum(stock) FROM items", &[
+        ("abort", "!items=renumber keeps both"), ("items=renumber", "20"), ("ours", "15"),
+    ]);
+    alike("INSERT INTO events VALUES ('sale')", "SELECT count(*) FROM events", &[
+        ("abort", "!it may be two"), ("events=renumber", "2"), ("theirs", "1"),
+    ]);
+    alike("UPDATE items SET name = 'oolong', sold = 1", items, &[("abort", "1,10,oolong,1")]);
+    alike("DELETE FROM items", "SELECT count(*) FROM items", &[("abort", "0")]);
+    alike("INSERT INTO tags VALUES ('a'); INSERT INTO users(name) VALUES ('b')", "SELECT * FROM tags, users", &[("abort", "a,1,b")]);
+    check(Operation::Merge, setup, &[
+        (&migrate("one"), &migrate("two"), items, &[("abort", "1,1000,tea,0 2,0,new,0")]),
+        (&format!("{}; {sell}", migrate("one")), &format!("{}; {sell}", migrate("two")), items, &[("abort", "!may be two steps")]),
+        (&format!("{}; {sell}", migrate("one")), &format!("{}; {sell}", migrate("one")), items, &[("abort", "!may be two steps")]),
+    ]);
 }
 
 #[test]

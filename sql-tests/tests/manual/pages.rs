@@ -381,7 +381,7 @@ fn smoke_evolution() {
 
 #[test]
 fn smoke_mappings() {
-    assert_eq!(run("docs/guides/mappings.md"), 5);
+    assert_eq!(run("docs/guides/mappings.md"), 4);
 }
 
 /// `tools/tests/test_packages.py` runs the page's Python, which needs the wheel.

@@ -49,8 +49,8 @@ def columns():
     main, dev = fork(
         "CREATE TABLE t(id INTEGER PRIMARY KEY, a, b, c, CHECK (a < b)); INSERT INTO t VALUES (1, 1, 10, 0), (2, 1, 10, 0)"
     )
-    main.executescript("UPDATE t SET a = 2, c = 5 WHERE id = 1; UPDATE t SET a = 8 WHERE id = 2")
-    dev.executescript("UPDATE t SET b = 20, c = 5 WHERE id = 1; UPDATE t SET b = 3 WHERE id = 2")
+    main.executescript("UPDATE t SET a = 2, c = 'x' WHERE id = 1; UPDATE t SET a = 8 WHERE id = 2")
+    dev.executescript("UPDATE t SET b = 20, c = 'x' WHERE id = 1; UPDATE t SET b = 3 WHERE id = 2")
 
     for db, source in (main, "dev"), (dev, "main"):
         fails(lambda: call(db, "merge", source), "1 conflict")
@@ -62,7 +62,7 @@ def columns():
     assert call(main, "merge", "dev", "dry run")["rows"] == 2
     assert call(main, "head") == head
     assert call(main, "merge", "dev")["conflicts"] == 0
-    assert rows(main, "SELECT * FROM t") == [(1, 2, 20, 5), (2, 8, 9, 0)]
+    assert rows(main, "SELECT * FROM t") == [(1, 2, 20, "x"), (2, 8, 9, 0)]
     fails(lambda: call(main, "merge", "dev", "ours, theirs"), "only one")
 
 

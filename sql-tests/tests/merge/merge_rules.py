@@ -136,7 +136,7 @@ def smoke_inserts():
             *expected,
         )
 
-    seed = table + "INSERT INTO t VALUES (1, 5, 'x', 0)"
+    seed = f"BEGIN; {table} INSERT INTO t VALUES (1, 5, 'x', 0); COMMIT"
     check("CREATE TABLE other(a)", seed, seed, "SELECT n FROM t", (5,))
 
 

@@ -119,6 +119,8 @@ pub struct Conflict {
     pub remedy: Option<String>,
     /// The side whose schema change the policy leaves out.
     pub(crate) omits_change_of: Option<Side>,
+    /// True if the sides agree on the row, and only may have made its change twice.
+    pub(crate) is_equal_change: bool,
 }
 
 impl Conflict {
@@ -137,6 +139,7 @@ impl Conflict {
             resolution,
             reason,
             rules: Vec::new(),
+            is_equal_change: false,
             remedy: None,
             omits_change_of: None,
         }

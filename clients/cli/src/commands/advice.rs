@@ -135,7 +135,7 @@ pub(crate) fn print(session: &Session, given: &Policy, preview: Preview<'_>) -> 
     terminal.paragraph(
         4,
         Style::Plain,
-        "- Make the conflicting rows agree on one side, and try again.",
+        "- Correct the conflicting rows on one side, and try again.",
     )?;
     if attempt.conflicts.has_two_values() {
         terminal.paragraph(4, Style::Plain, CHOICE_BY_COLUMN)?;

@@ -28,6 +28,12 @@ pub(crate) fn plan(
     for base in &bases.others {
         let version = base.version();
         let other = plan_from(base)?;
+        // An equal change that this base has came to both sides from one commit.
+        let other_rows = other.conflicts.iter().map(|row| (&row.table, &row.key));
+        let other_rows: BTreeSet<_> = other_rows.collect();
+        plan.conflicts
+            .retain(|row| !row.is_equal_change || other_rows.contains(&(&row.table, &row.key)));
+
         let reason =
             format!("the merge bases {ancestor} and {version} give different results ({remedy})");
         for (kind, name, _) in effects(&plan)?.symmetric_difference(&effects(&other)?) {

@@ -14,6 +14,7 @@ use super::options::MergeOptions;
 use super::plan::{MergePlan, Omitted};
 use super::rowids::Rowids;
 use super::rows;
+use super::rows::equal_changes::EqualChanges;
 use super::rows::renumbering::{self, Renumbering};
 use super::rows::rowid_moves::{self, RowidMoves};
 use super::rows::ruled_tables::LocalTables;
@@ -313,6 +314,7 @@ impl<'s> Decided<'s> {
             is_revert,
             rules,
             may_repeat,
+            equal_changes: (!may_repeat).then(|| EqualChanges::new(self.diff.snapshots, schemas)),
         };
         rows::Rows::new(&sides).plan(plan)?;
 

@@ -219,7 +219,7 @@ impl TimelineBuilder {
 }
 
 /// Returns `since`, or the start of the retained history if the commits after `since` are pruned.
-fn retained_since(head: &Snapshot, since: Version) -> Result<Version> {
+pub(crate) fn retained_since(head: &Snapshot, since: Version) -> Result<Version> {
     let store = head.store();
     let start = since.max(store.log().start().map_err(StoreError::from)?);
     let first = store

@@ -78,6 +78,13 @@ impl Lineage {
         self.any().map(|table| &table.name)
     }
 
+    /// Returns true if both sides still have the base's table.
+    pub(crate) fn is_inherited(&self) -> bool {
+        [&self.ours, &self.theirs]
+            .iter()
+            .all(|side| side.as_ref().is_some_and(|side| side.columns.is_some()))
+    }
+
     pub(crate) fn is_shadow(&self) -> bool {
         self.owner().is_some()
     }

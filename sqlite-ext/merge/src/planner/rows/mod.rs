@@ -3,6 +3,7 @@
 //! Each [`Part`] of a table is merged on its own, in its [`Shape`]. The results are the changesets
 //! of the [`MergePlan`].
 
+pub(crate) mod equal_changes;
 pub(crate) mod renumbering;
 pub(crate) mod reused_keys;
 pub(crate) mod rowid_moves;
@@ -20,6 +21,7 @@ use maniac_changeset::{Change, Field, Op, Record, TableHeader, Target};
 use maniac_history::{TableRow, columns, row};
 use maniac_sql::Name;
 
+use self::equal_changes::{EqualChanges, RowChange};
 use self::rowid_moves::{InsertedRowids, Part, RowidMoves};
 use self::shape::{ChangeWriter, Shape, bytes, take};
 use self::values::{MergedValues, RuleContext, ValueRules};
@@ -59,6 +61,8 @@ pub(crate) struct Sides<'m> {
     pub rules: &'m Rules,
     /// True if their changes may include ours, so that a sum could count twice.
     pub may_repeat: bool,
+    /// `None` if equal changes are known to be one, or are judged elsewhere, as in an undo.
+    pub equal_changes: Option<EqualChanges<'m>>,
 }
 
 /// Identifies a row by its normalized key in the merged table.
@@ -75,6 +79,16 @@ struct SharedRow<'r> {
     /// Each side's changes of the row. See [`Keyed`].
     theirs: &'r [(TableHeader<'r>, Change<'r>)],
     ours: &'r [(TableHeader<'r>, Change<'r>)],
+}
+
+impl<'r> SharedRow<'r> {
+    /// Returns each side's first change, which is its only one unless it has replaced the key.
+    fn changes(self) -> Pair<RowChange<'r>> {
+        Pair {
+            ours: &self.ours[0],
+            theirs: &self.theirs[0],
+        }
+    }
 }
 
 /// Returns the fields of `above`, with those of `below` where they are undefined.
@@ -550,6 +564,7 @@ impl<'m> Rows<'m> {
         if !merged.conflicting.is_empty() {
             output.conflicts.push(Conflict {
                 rules: merged.rules.clone(),
+                is_equal_change: merged.conflicting.len() == merged.equal_numbers,
                 ..conflict(&merged.conflicting, merged.reason.clone())
             });
         }
@@ -718,6 +733,26 @@ impl<'m> Rows<'m> {
             return;
         }
 
+        if ours == theirs && self.may_be_two_rows(row) {
+            // Renumbering takes the equal rows of a table that both sides have created for one.
+            let keeping_both = if lineage.is_inherited() {
+                format!("The rule {}=renumber keeps both", shape.name)
+            } else {
+                "Another id on one side keeps both".into()
+            };
+            let reason = format!(
+                "both sides have inserted this row, so it may be two. {keeping_both}, and either \
+                 policy keeps one"
+            );
+            let our_values = self.our_values(part, shape, Op::Delete, &bytes(ours));
+            output.conflicts.push(Conflict {
+                reason: Some(reason),
+                is_equal_change: true,
+                ..Conflict::of_change(Kind::Both, self.describe(row.theirs), our_values)
+            });
+            return;
+        }
+
         // The table's rules may be able to merge their values.
         if let Some(rules) = self.values.get(&part)
             && let Some(merged) = rules.merge_inserts(shape, ours, theirs)
@@ -748,6 +783,58 @@ impl<'m> Rows<'m> {
         self.add_conflict(row, Some(our_values), output);
     }
 
+    /// Returns true if two equal inserts may be two rows, and no rule says what they are.
+    fn may_be_two_rows(&self, row: SharedRow<'_>) -> bool {
+        let Some(equal_changes) = &self.sides.equal_changes else {
+            return false;
+        };
+        let Some(merged) = &self.sides.decisions[row.part.lineage].merged else {
+            return false;
+        };
+        let lineage = &self.sides.lineages[row.part.lineage];
+        let keeps_both = |constraints: &Constraints| constraints.keeps_equal_rows(lineage);
+        let is_decided = self.sides.renumber.is_some_and(keeps_both)
+            || self.values.get(&row.part).is_some_and(ValueRules::has_sums);
+        !is_decided
+            && !row.shape.is_swapped
+            && equal_changes.may_be_two_rows(&merged.table, row.changes())
+    }
+
+    /// Adds to `merged` the conflicts of the numbers that both sides have changed to one value.
+    fn add_equal_numbers(
+        &self,
+        row: SharedRow<'_>,
+        rules: &ValueRules<'_>,
+        new: Pair<&[Field<'_>]>,
+        merged: &mut MergedValues,
+    ) {
+        let Some(equal_changes) = &self.sides.equal_changes else {
+            return;
+        };
+        // The merge in the usual roles has reported them.
+        if row.shape.is_swapped {
+            return;
+        }
+        for (n, table, column) in rules.without_rule() {
+            if new.ours[n] == new.theirs[n]
+                && let Some(value) = new.ours[n].value()
+                && let (Some(ours), Some(theirs)) = (row.shape.ours[n], row.shape.theirs[n])
+                && let fields = (Pair { ours, theirs })
+                && equal_changes.may_be_two_steps((table, column), &value, row.changes(), fields)
+            {
+                merged.conflicting.push(n);
+                merged.equal_numbers += 1;
+                merged.reason.get_or_insert_with(|| {
+                    let name = format!("{}.{}", table.name, column.name);
+                    format!(
+                        "both sides have changed {name} alike, which may be two steps. The rule \
+                         {name}=sum adds them, and {name}=ours counts them once"
+                    )
+                });
+            }
+        }
+    }
+
     /// Merges two updates of one row. `base` has the old values that either update knows.
     fn merge_updates<'c>(
         &self,
@@ -768,7 +855,12 @@ impl<'m> Rows<'m> {
         if let Some(rules) = self.values.get(&row.part)
             && !columns().any(is_respelled)
         {
-            let merged = rules.merge(shape, Some(base), our_new, their_new);
+            let mut merged = rules.merge(shape, Some(base), our_new, their_new);
+            let new = Pair {
+                ours: our_new,
+                theirs: their_new,
+            };
+            self.add_equal_numbers(row, rules, new, &mut merged);
             self.write_merged(row, &current, &merged, output);
             return;
         }

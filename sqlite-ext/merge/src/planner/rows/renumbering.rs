@@ -43,10 +43,7 @@ impl Constraints {
     pub(crate) fn keeps_equal_rows(&self, lineage: &Lineage) -> bool {
         // A table that a side has created or replaced may have been filled with the same rows
         // twice. A unique index would reject the second copy.
-        let is_inherited = [&lineage.ours, &lineage.theirs]
-            .iter()
-            .all(|side| side.as_ref().is_some_and(|side| side.columns.is_some()));
-        is_inherited
+        lineage.is_inherited()
             && self.renumbers(lineage)
             && !lineage.is_virtual()
             && !lineage.is_shadow()
@@ -433,6 +430,7 @@ pub(crate) fn explain_collisions(
         let collides = |row: &Conflict| {
             row.kind == Kind::Both
                 && row.op == Some(Op::Insert)
+                && !row.is_equal_change
                 && table.name.is_spelled(&row.table)
         };
         let has_ids = table.rowid_alias.is_some() && !lineage.is_virtual();

@@ -102,6 +102,8 @@ pub(crate) struct MergedValues {
     width: usize,
     /// The fields that a policy must decide.
     pub conflicting: Vec<usize>,
+    /// How many of them conflict although both sides have written the same number.
+    pub equal_numbers: usize,
     /// The reason why a rule has not decided one of them.
     pub reason: Option<String>,
     /// The rules that would decide them.
@@ -235,6 +237,21 @@ impl<'t> ValueRules<'t> {
             table: &merged.table,
             fields: rowid.into_iter().chain(fields).collect(),
         }
+    }
+
+    /// Returns the index, the table and the column of each field that no rule or trigger decides.
+    pub(crate) fn without_rule(&self) -> impl Iterator<Item = (usize, &'t Table, &'t Column)> {
+        let fields = self.fields.iter().enumerate();
+        fields.filter_map(|(n, field)| match field {
+            Some((column, Method::Plain)) => Some((n, self.table, *column)),
+            _ => None,
+        })
+    }
+
+    /// Returns true if a column is summed, also in two inserts of one key.
+    pub(crate) fn has_sums(&self) -> bool {
+        let mut methods = self.fields.iter().flatten().map(|(_, method)| method);
+        methods.any(|method| *method == Method::Sum)
     }
 
     /// Merges two inserts of one key, or returns `None` if they may be unrelated rows. That is so
