@@ -8,7 +8,14 @@ Usage: instants.py EXTENSION DIRECTORY
 import os
 import sys
 
-from analytics import DIST, DUCKDB_RUNS, FACTS, TOOLS, duckdb, open_store, timed
+from analytics import DUCKDB_RUNS, FACTS, timed
+
+# isort: split
+# analytics has put these on the path.
+import duckdb
+
+from hosts import TOOLS
+from lake_catalog import DIST, open_store
 
 SECONDS_APART = 6
 SCHEMA = f"""
@@ -38,7 +45,7 @@ def group_by_day(duck: duckdb.DuckDBPyConnection, schema: str, day: str) -> floa
     days = f"SELECT {day}, count(*) AS n, sum(amount) AS total FROM {schema}.orders GROUP BY 1"
     ms, rows = timed(duck, f"SELECT sum(n), max(total) FROM ({days})", DUCKDB_RUNS)
     assert rows[0][0] == FACTS, rows
-    return ms
+    return float(ms)
 
 
 def report(duck: duckdb.DuckDBPyConnection, tables: str, database: str, options: str) -> None:

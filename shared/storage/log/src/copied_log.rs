@@ -10,9 +10,7 @@ use maniac_disk::Disk;
 
 use crate::entry::Checked;
 use crate::error::LogError;
-use crate::head::{LogEnd, StaleHead, read_stale_head};
-use crate::log::Log;
-use crate::open_mode::OpenMode;
+use crate::head::{LogEnd, StaleHead};
 use crate::segment::{self, Segment};
 
 /// Ends the names of the files in `log/` that hold what was cut from a copy.
@@ -31,22 +29,19 @@ pub struct CopiedEnd {
 }
 
 impl CopiedEnd {
-    /// Examines a log that has not been recovered. Returns `None` if it has its own `HEAD`.
-    ///
-    /// # Errors
-    /// Fails if the last segment cannot be read.
-    pub fn of(log: &Log) -> Result<Option<CopiedEnd>, LogError> {
-        let old_head = read_stale_head(&**log.disk(), log.path(), log.id());
+    /// Examines the last segment, whose valid entries end at `offset`. Returns `None` unless the store
+    /// may be a copy.
+    pub(crate) fn of(
+        segment: &Segment,
+        offset: u64,
+        old_head: Option<StaleHead>,
+    ) -> Result<Option<CopiedEnd>, LogError> {
         if !may_be_copy(old_head.as_ref()) {
             return Ok(None);
         }
-        let end = log.head().end();
-        let disk = &**log.disk();
-        let keys = log.data_keys();
-        let segment = Segment::open(disk, log.path(), end.segment, OpenMode::ReadOnly, keys)?;
         Ok(Some(CopiedEnd {
             durable: old_head.unwrap_or_default().durable,
-            is_damaged: !is_incomplete(&segment, end.position)?,
+            is_damaged: !is_incomplete(segment, offset)?,
         }))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use maniac_log::{CopiedEnd, LockFile, LockName, Log, TAIL_SUFFIX, kept_tails, needs_recovery};
+use maniac_log::{LockFile, LockName, Log, TAIL_SUFFIX, kept_tails, needs_recovery};
 
 use crate::error::StoreError;
 use crate::files::remove_file;
@@ -27,7 +27,7 @@ pub(crate) fn prepare(log: &Log) -> Result<Option<String>, StoreError> {
     if !needs_recovery(disk, log.path()) {
         return Ok(None);
     }
-    let Some(copied) = CopiedEnd::of(log)? else {
+    let Some(copied) = log.copied_end()? else {
         return Ok(None);
     };
 

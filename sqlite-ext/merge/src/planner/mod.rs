@@ -36,7 +36,7 @@ use maniac_store::{MergeBases, Snapshot};
 pub(crate) use self::diff::scan::{changes, count_rows};
 use self::diff::{Diff, scan};
 pub(crate) use self::key::integer_key;
-pub(crate) use self::matching::descent::{SchemaAt, descent, snapshot_at};
+pub(crate) use self::matching::descent::{SchemaAt, descent, retained_since, snapshot_at};
 pub(crate) use self::matching::renames::Rename;
 pub(crate) use self::options::MergeOptions;
 use self::plan::Omitted;

@@ -23,8 +23,6 @@ mod row;
 mod seeds;
 mod timeline;
 
-pub(crate) use timeline::retained_since;
-
 use std::collections::BTreeSet;
 
 use maniac_base::Version;

@@ -8,7 +8,7 @@ use maniac_base::Version;
 use maniac_store::{Snapshot, StoreError};
 
 use crate::error::{MergeError, Result};
-use crate::planner::{changes, snapshot_at};
+use crate::planner::{changes, retained_since, snapshot_at};
 use crate::schema_cache::schema_of;
 use crate::schema_version::SchemaVersion;
 
@@ -215,21 +215,6 @@ impl TimelineBuilder {
             last.phase = Phase::Mixed;
         }
         Ok(())
-    }
-}
-
-/// Returns `since`, or the start of the retained history if the commits after `since` are pruned.
-pub(crate) fn retained_since(head: &Snapshot, since: Version) -> Result<Version> {
-    let store = head.store();
-    let start = since.max(store.log().start().map_err(StoreError::from)?);
-    let first = store
-        .entries(head.branch(), start)
-        .and_then(|entries| entries.local().up_to(head.version()).next().transpose());
-    match first {
-        // The log is pruned in whole segments, so it can begin before the oldest checkpoint.
-        Err(StoreError::HistoryPruned { oldest, .. }) => Ok(oldest),
-        Err(error) => Err(error.into()),
-        Ok(_) => Ok(start),
     }
 }
 

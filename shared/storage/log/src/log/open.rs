@@ -9,9 +9,11 @@ use maniac_disk::{Disk, Open};
 
 use crate::append_lock::AppendLock;
 use crate::appender::Appender;
+use crate::copied_log::CopiedEnd;
 use crate::create::{create_with, lock_recovery, put_keys};
 use crate::error::LogError;
 use crate::files::LogFiles;
+use crate::head::read_stale_head;
 use crate::head::{Head, LogEnd};
 use crate::inode_claims::{InodeClaims, SharedFile};
 use crate::key::{self, Keys};
@@ -107,6 +109,17 @@ impl Log {
             claims,
             self.keys().cloned(),
         )
+    }
+
+    /// Examines a log that has not been recovered. Returns `None` if it has its own `HEAD`.
+    ///
+    /// # Errors
+    /// Fails if the last segment cannot be read.
+    pub fn copied_end(&self) -> Result<Option<CopiedEnd>, LogError> {
+        let end = self.head.end();
+        let segment = self.files.open_segment(end.segment, OpenMode::ReadOnly)?;
+        let old_head = read_stale_head(&**self.disk(), self.path(), self.id());
+        CopiedEnd::of(&segment, end.position, old_head)
     }
 
     /// Opens or recovers `HEAD`, and assembles the log. It is writable if there is a `lock`.

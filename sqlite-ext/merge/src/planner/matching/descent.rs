@@ -264,6 +264,21 @@ pub(crate) fn snapshot_at(on_branch: &Snapshot, version: Version) -> Result<Snap
     )
 }
 
+/// Returns `since`, or the start of the retained history if the commits after `since` are pruned.
+pub(crate) fn retained_since(head: &Snapshot, since: Version) -> Result<Version, StoreError> {
+    let store = head.store();
+    let start = since.max(store.log().start()?);
+    let first = store
+        .entries(head.branch(), start)
+        .and_then(|entries| entries.local().up_to(head.version()).next().transpose());
+    match first {
+        // The log is pruned in whole segments, so it can begin before the oldest checkpoint.
+        Err(StoreError::HistoryPruned { oldest, .. }) => Ok(oldest),
+        Err(error) => Err(error),
+        Ok(_) => Ok(start),
+    }
+}
+
 /// Advances the trace across one schema change.
 /// Returns `None` if a proof fails with an error.
 fn step(

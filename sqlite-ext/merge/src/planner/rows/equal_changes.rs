@@ -17,11 +17,10 @@ use crate::bookkeeping::is_bookkeeping;
 use crate::constraints::has_unique_key;
 use crate::error::Result;
 use crate::planner::diff::Schemas;
-use crate::planner::matching::descent::snapshot_at;
+use crate::planner::matching::descent::{retained_since, snapshot_at};
 use crate::schema_cache::schema_of;
 use crate::spool::{defined, each};
 use crate::three_way::{Pair, ThreeWay};
-use crate::upgrade::retained_since;
 
 /// Identifies the insert of a row, or the update of one of its columns to a value.
 type Fingerprint = u64;
