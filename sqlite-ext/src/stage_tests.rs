@@ -387,6 +387,8 @@ fn rows_that_change_alike_conflict_if_that_may_have_happened_twice() {
         ("abort", "!it may be two"), ("events=renumber", "2"), ("theirs", "1"),
     ]);
     alike("UPDATE items SET name = 'oolong', sold = 1", items, &[("abort", "1,10,oolong,1")]);
+    let undo = "SELECT maniac_reset('unsold')";
+    check(Operation::Merge, &format!("{setup}; SELECT maniac_tag('unsold'); {sell}"), &[(undo, undo, items, &[("abort", "1,10,tea,0")])]);
     alike("DELETE FROM items", "SELECT count(*) FROM items", &[("abort", "0")]);
     alike("INSERT INTO tags VALUES ('a'); INSERT INTO users(name) VALUES ('b')", "SELECT * FROM tags, users", &[("abort", "a,1,b")]);
     check(Operation::Merge, setup, &[

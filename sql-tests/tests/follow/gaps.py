@@ -38,7 +38,7 @@ def smoke_a_time_in_a_gap_is_refused():
 
     for command in ["sql", "app.db", COUNT], ["restore", bucket, "restored.db"]:
         refusal = maniac(*command, "--at", moment, code=NOT_FOUND)
-        assert "not followed between the versions 1 and 2" in refusal, refusal
+        assert "in a gap between the versions 1 and 2" in refusal, refusal
         maniac(*command, "--at", f"{moment} or before")
     assert value(connect("restored.db"), COUNT) == 1
 

@@ -409,7 +409,7 @@ def a_new_page_size_beside_another_instance():
     await_backup(owner, {"first", "second"})
     refusal = maniac("restore", URL, "a.db", "--at", before_the_change, code=4)
     earlier_history = re.search(r"An earlier history is in (\S+)", refusal)[1]
-    assert restored(earlier_history, "--at", before_the_change) == {"first"}
+    assert restored(earlier_history, "--at", f"{before_the_change} or before") == {"first"}
 
     disk.set_online(False)
     set_page_size(disk, 8192)
@@ -538,7 +538,9 @@ def smoke_a_recovery_by_time_cannot_be_misread():
 
     os.environ["TZ"] = "EET-2"
     refusal = maniac("restore", URL, "a.db", "--at", local, code=2)
-    assert restored(URL, "--at", re.search(r"Write (\S+) for local time", refusal)[1]) == {"good"}
+    advised = re.search(r"Write (\S+) for local time", refusal)[1]
+    # Nothing followed the file at that time.
+    assert restored(URL, "--at", f"{advised} or before") == {"good"}
     assert "in the future" in maniac("restore", URL, "a.db", "--at", f"{local}Z", code=2)
     for verb, *arguments in ["export", "a.db", "--at"], ["branch", "b", "--at"], ["tag", "t"]:
         assert "no zone" in maniac(verb, disk.file, *arguments, local, code=2)
@@ -556,7 +558,7 @@ def smoke_a_recovery_by_time_cannot_be_misread():
         ["restore", f"{disk.file}.maniac", "c.db"],
         ["export", disk.file, "d.db"],
     ]:
-        errors = maniac_errors(*command, "--at", without_zone)
+        errors = maniac_errors(*command, "--at", f"{without_zone} or before")
         assert re.search(chosen, errors), errors
     assert values("a.db") == values("c.db") == values("d.db") == {"good"}
 

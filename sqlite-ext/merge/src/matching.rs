@@ -3,9 +3,10 @@
 //! The planner compares snapshots, and knows nothing of the history between them. Where that
 //! history matters, it gets drafts instead: see `identity` and `virtual_base`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use maniac_changeset::Op;
 use maniac_sql::Name;
 use maniac_store::{MergeBases, Snapshot};
 
@@ -19,7 +20,7 @@ use crate::identity::ledger::{self, Ledger};
 use crate::identity::relocation::relocated;
 use crate::identity::returns::unpushed_sources;
 use crate::identity::same_rows::Uniter;
-use crate::identity::trace::Node;
+use crate::identity::trace::{Node, Tracer};
 use crate::identity::{pruned, reuse};
 use crate::names::Names;
 use crate::planner::{MergePlan, Renumbered, SameRows};
@@ -248,6 +249,7 @@ impl Matching {
             replaced.extend(rows);
         }
 
+        self.accept_rows_restored_twice(&mut plan)?;
         reuse::explain(&mut plan.conflicts, &replaced);
         pruned::add_conflicts(&self.base.node, &self.sides, sides, policy, &mut plan)?;
         // Only a conflict about a row has the kind `Both`.
@@ -257,6 +259,37 @@ impl Matching {
         plan.conflicts.extend(of_rows);
         plan.schema_conflicts.extend(of_tables);
         Ok(plan)
+    }
+
+    /// Removes the conflicts of equal new rows that the history shows to be one restored row.
+    fn accept_rows_restored_twice(&self, plan: &mut MergePlan) -> Result<()> {
+        let row_of = |conflict: &Conflict| {
+            let is_equal_row = conflict.is_equal_change && conflict.op == Some(Op::Insert);
+            let id = conflict.id().filter(|_| is_equal_row)?;
+            Some((conflict.table.clone(), id))
+        };
+        let mut equal_rows = BTreeMap::<_, Vec<_>>::new();
+        for (table, id) in plan.conflicts.iter().filter_map(row_of) {
+            equal_rows.entry(table).or_default().push(Some(id));
+        }
+        let Pair { ours, theirs } = &self.sides;
+        if equal_rows.is_empty() || !may_both_have_restored(&self.base.node, theirs, ours)? {
+            return Ok(());
+        }
+
+        let mut restored = BTreeSet::new();
+        for (table, ids) in &equal_rows {
+            let tracer = Tracer::new(&self.identities.ledger, table);
+            let their_ids = tracer.correspond(&ours.snapshot, &theirs.snapshot, ids)?;
+            for (our_id, their_id) in ids.iter().zip(their_ids.unwrap_or_default()) {
+                if *our_id == their_id {
+                    restored.extend(their_id.map(|id| (table.clone(), id)));
+                }
+            }
+        }
+        plan.conflicts
+            .retain(|conflict| row_of(conflict).is_none_or(|row| !restored.contains(&row)));
+        Ok(())
     }
 
     /// Returns the rows that one side has replaced and the other one uses, unless ids may change.

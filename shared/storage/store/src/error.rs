@@ -93,8 +93,8 @@ pub enum StoreError {
     WrongClock { asked: String, near: Version },
     /// The time lies between two versions, while nothing recorded the commits of a followed file.
     #[error(
-        "the state at {asked} is not known, because the file was not followed between the versions {before} and \
-         {after}. Give one of them, or write '{asked} or before' for the earlier one"
+        "the state at {asked} is not known, because it lies in a gap between the versions {before} and \
+         {after}, whose commits were not recorded. Give one of them, or write '{asked} or before' for the earlier one"
     )]
     InGap {
         asked: String,

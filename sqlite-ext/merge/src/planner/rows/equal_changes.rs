@@ -2,7 +2,8 @@
 //!
 //! Two tills that each sell an item write the same stock, and the same new row. The log has no
 //! statements, so the two look like one. Only a commit that changes the schema is taken for a
-//! migration, which both sides are meant to run once.
+//! migration, which both sides are meant to run once. An undo or a reset is no new step either,
+//! because it only brings back what an earlier commit has written.
 
 use std::cell::OnceCell;
 use std::collections::HashSet;
@@ -32,7 +33,7 @@ pub(super) type RowChange<'c> = &'c (TableHeader<'c>, Change<'c>);
 pub(crate) struct EqualChanges<'m> {
     snapshots: ThreeWay<&'m Snapshot>,
     schemas: &'m Schemas,
-    /// What each side's migrations have written. It is read at the first equal change.
+    /// What each side's migrations, undos and resets have written, read at the first equal change.
     migrated: OnceCell<Pair<HashSet<Fingerprint>>>,
 }
 
@@ -104,7 +105,7 @@ fn is_boolean(column: &Column) -> bool {
         .any(|name| column.declared_type.eq_ignore_ascii_case(name))
 }
 
-/// Adds what the commits of `head` that change the schema have written, unless `base` has them too.
+/// Adds what the migrations, undos and resets of `head` have written, unless `base` has them too.
 fn read_migrations(
     base: &Snapshot,
     head: &Snapshot,
@@ -124,22 +125,19 @@ fn read_migrations(
     };
 
     let entries = store.entries(head.branch(), retained_since(head, since)?)?;
-    for entry in entries
-        .local()
-        .up_to(head.version())
-        .transactions()
-        .headers()
-    {
+    for entry in entries.local().up_to(head.version()).transactions() {
         let entry = entry?;
+        let restores = entry.restored.is_some();
         // Only a comparison shows the schema changes of an entry whose changesets are derived.
-        let may_change_schema = entry.schema_len > 0 || (entry.derived && entry.changeset_len == 0);
-        if !may_change_schema || has(base, entry.version) {
+        let is_unknown = entry.derived && entry.references.is_none();
+        let may_count = restores || is_unknown || !entry.schema.is_empty();
+        if !may_count || has(base, entry.version) {
             continue;
         }
         let after = snapshot_at(head, entry.version)?;
         let before = snapshot_at(head, entry.base)?;
         let (schema_changes, pieces) = difference_in_pieces(&before, &after)?;
-        if schema_changes.is_empty() {
+        if schema_changes.is_empty() && !restores {
             continue;
         }
         let schema = schema_of(&after)?;
