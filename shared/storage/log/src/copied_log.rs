@@ -29,14 +29,14 @@ pub struct CopiedEnd {
 }
 
 impl CopiedEnd {
-    /// Examines the last segment, whose valid entries end at `offset`. Returns `None` unless the store
-    /// may be a copy.
+    /// Examines the last segment, whose valid entries end at `offset`. Returns `None` if the store
+    /// has the `HEAD` that was created in it.
     pub(crate) fn of(
         segment: &Segment,
         offset: u64,
         old_head: Option<StaleHead>,
     ) -> Result<Option<CopiedEnd>, LogError> {
-        if !may_be_copy(old_head.as_ref()) {
+        if old_head.as_ref().is_some_and(|head| !head.copied) {
             return Ok(None);
         }
         Ok(Some(CopiedEnd {
@@ -44,11 +44,6 @@ impl CopiedEnd {
             is_damaged: !is_incomplete(segment, offset)?,
         }))
     }
-}
-
-/// Returns false if a store has the `HEAD` that was created in it.
-pub(crate) fn may_be_copy(old_head: Option<&StaleHead>) -> bool {
-    old_head.is_none_or(|head| head.copied)
 }
 
 /// Returns true if the store is a copy whose entry at `offset` was written after the log was read.

@@ -12,7 +12,7 @@ use maniac_base::{StoreId, Version};
 use maniac_crypto::DataKeys;
 use maniac_disk::Disk;
 
-use crate::copied_log::{ends_early, keep_tail, may_be_copy};
+use crate::copied_log::{ends_early, keep_tail};
 use crate::entry::{Checked, Header};
 use crate::error::LogError;
 use crate::head::{Committed, Head, LogEnd, StaleHead, is_of_another_build, read_stale_head};
@@ -213,16 +213,14 @@ fn find_end(
     }
 
     // Decide whether the rest is a torn tail, or lost data.
-    let old_head = read_stale_head(disk, path, id);
-    let is_copy = may_be_copy(old_head.as_ref());
-    let old_head = old_head.unwrap_or_default();
+    let old_head = read_stale_head(disk, path, id).unwrap_or_default();
     if !ends_early(&segment, end.position, &old_head)? {
         check_no_data_loss(&segment, end, &old_head)?;
     }
 
     if mode.is_writable() {
         let has_tail = !segment.is_zero_from(end.position)?;
-        if is_copy && (has_tail || old_head.durable > end.version) {
+        if old_head.copied && (has_tail || old_head.durable > end.version) {
             keep_tail(disk, path, &segment, end)?;
         }
         if has_tail {
