@@ -493,13 +493,16 @@ impl Source for LocalSource {
 
     /// Returns true for a local store, and in case of an error.
     fn is_cached(&self, version: Version) -> bool {
-        !self.identity.kind().is_remote() || self.replica_has_version(version).unwrap_or(true)
+        if !self.identity.kind().is_remote() {
+            return true;
+        }
+        let has_version = self.store().refs().has_version(self.branch, version);
+        has_version.unwrap_or(true)
     }
 
     fn fetch_history(&self) -> Result<()> {
         // The replica of a bucket downloads what it lacks on demand, so it needs nothing here.
         if self.identity.kind() == SourceKind::Cluster {
-            // The `true` asks for a replica that starts at the oldest version.
             self.reopen(ReplicaStart::Oldest)
         } else {
             Ok(())
@@ -514,24 +517,6 @@ impl Source for LocalSource {
 }
 
 impl LocalSource {
-    /// Returns true if the replica of a remote source has this version on its disk.
-    fn replica_has_version(&self, version: Version) -> Result<bool> {
-        let store = self.store();
-        if self.identity.kind() == SourceKind::Cluster {
-            // A replica publishes a received checkpoint before it removes the log that this
-            // replaces. Until then, its history looks complete. It holds the append lock for both
-            // steps, so wait for that lock.
-            store
-                .log()
-                .with_appends_blocked(|| Ok::<_, StoreError>(()))
-                .map_err(of_store)?;
-        }
-        store
-            .refs()
-            .has_version(self.branch, version)
-            .map_err(of_store)
-    }
-
     /// Returns the snapshot of any branch of this store, or `None` if it has been pruned.
     fn retained_snapshot(&self, of: &Identity, at: Version) -> Result<Option<Snapshot>> {
         let snapshot = self.store().snapshot(BranchId(of.branch_id), at);
@@ -559,8 +544,8 @@ impl LocalSource {
             Ok(version) => Ok(Some(version)),
             // The branch's history begins after that time.
             Err(StoreError::BeforeHistory { .. }) => Ok(None),
-            // No replica gets the versions from before its cluster, so the rows that it began with
-            // may be new. They count as written when its history begins.
+            // The nodes that have joined a cluster lack the versions from before it, so the rows
+            // that the replica began with may be new. They count as written when its history begins.
             Err(StoreError::HistoryPruned { oldest, .. }) if is_cluster => {
                 let oldest_ms = self.store().status().map_err(of_store)?.history.oldest_ms;
                 let start_ms = *self.history_start_ms.get_or_init(|| oldest_ms);

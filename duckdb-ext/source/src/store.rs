@@ -215,7 +215,7 @@ impl LocalSource {
     }
 
     /// Returns the version up to which the replica of a cluster has no entries, if it lacks any. A
-    /// node may still have those from before it joined or founded its cluster.
+    /// node that its URL does not list may still have them.
     ///
     /// # Errors
     /// Fails if the cluster is unreachable.

@@ -137,7 +137,7 @@ fn log(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         let field = |(column, _): &(&str, _)| match *column {
             "version" => Field::Integer(last.0 as i64),
             "kind" => Field::text(format!(
-                "versions up to {last} are not replicated: read them in a node's store"
+                "versions up to {last} are not replicated: no node of the URL retains them"
             )),
             _ => Field::Null,
         };

@@ -73,14 +73,14 @@ class Site(Cluster):
         for name in names:
             self.addresses[name] = f"127.0.0.1:{reserve_port()}"
 
-    def attach(self, options=""):
+    def attach(self, options="", then=""):
         """Runs a job that mirrors the cluster with an empty cache. Returns its error, if any."""
         shutil.rmtree("cache", ignore_errors=True)
         tls = "tls_cert=tls/node.pem&tls_key=tls/node.key&tls_ca=tls/ca.pem"
         url = f"maniac://{','.join(self.addresses.values())}/main?cache_dir=cache&{tls}"
         return in_duckdb(
             f"LOAD '{DIST}/maniac.duckdb_extension';"
-            f"CALL maniac_attach('{url}', schema := 'shop' {options})"
+            f"CALL maniac_attach('{url}', schema := 'shop' {options}); {then}"
         ).stderr
 
     def mirror(self, options=""):
@@ -151,6 +151,27 @@ def check_reported(site, name, reason):
     eventually(lambda: site.get(name, "/healthz")[0] == 503)
     is_healthy = r"^maniac_cluster_is_healthy\S* 1"
     eventually(lambda: not re.search(is_healthy, site.get(name, "/metrics")[1], re.MULTILINE))
+
+
+@case
+def a_history_gets_the_commits_that_any_node_retains():
+    """The founder's log begins before the cluster, and that of a new node after the commits."""
+    site = Site().found()
+    history = "CALL maniac_map('shop', 't', history_table := 'h')"
+    assert not site.attach(then=history)
+
+    for new_node in "b", "a":
+        for _ in range(3):
+            site.write("c")
+            for name in NAMES:
+                query(name, "SELECT maniac_checkpoint(), maniac_gc()")
+        site.wipe(new_node)
+        site.start(new_node).await_health()
+
+        site.mirror()
+
+        versions = in_duckdb("SELECT count(DISTINCT from_version) FROM shop.h").stdout
+        assert int(versions) == len(site.keys), versions
 
 
 @case

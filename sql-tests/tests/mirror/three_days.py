@@ -75,11 +75,12 @@ class Bucket(Store):
 
 
 class Cluster(Store):
-    def __init__(self):
+    def __init__(self, before="SELECT 1"):
         super().__init__()
         address = f"127.0.0.1:{free_port()}"
         self.location = f"maniac://{address}"
         self.node = sqlite(self.store)
+        self.node(before)
         self.node(f"""SELECT maniac_cluster_create('{{"id": 1, "listen": "{address}"}}')""")
 
     def close(self):
@@ -320,14 +321,21 @@ def new_rows_of_each_source_stay_hot():
 
 @case
 def the_log_of_a_clusters_url_names_the_versions_that_it_lacks():
-    """The table was created before the cluster, so the log of the URL must say what it lacks."""
+    """The URL has the founder's commits from before the cluster, unless they are pruned."""
     os.environ.update(MANIAC_CACHE_DIR=os.path.abspath("cache"), MANIAC_LOG="off")
+    kinds = "SELECT kind FROM maniac_log('{}') WHERE contains(kind, 'not replicated')"
+    versions = "SELECT version FROM maniac_log('{}')"
     with contextlib.closing(Cluster()) as source, contextlib.closing(duckdb()) as shell:
         source.write(ADD_ORDERS)
+        assert shell(versions.format(source.location)) == shell(versions.format(source.store))
 
-        kinds = "SELECT kind FROM maniac_log('{}') WHERE contains(kind, 'not replicated')"
+    os.mkdir("pruned")
+    os.chdir("pruned")
+    pruning = "SELECT maniac_retain(0), maniac_gc()"
+    with contextlib.closing(Cluster(pruning)) as source, contextlib.closing(duckdb()) as shell:
+        source.write(ADD_ORDERS)
         (omission,) = shell(kinds.format(source.location))
-        assert "read them in a node's store" in omission, omission
+        assert "no node of the URL retains them" in omission, omission
         assert shell(kinds.format(source.store)) == []
 
 

@@ -194,8 +194,11 @@ fn check_source(applier: &Applier, state: &StateRow, resync: bool) -> Result<(Ve
             source.fetch_history()?;
             presence = source.find_commit(applied, time_ms)?;
         }
-        // The entry had already been pruned when the tables were loaded.
-        let has_no_time = time_ms.is_none() && source.time_of(applied).is_none();
+        // The mirror has no time if the source lacked the entry when the tables were loaded. An
+        // entry that has appeared since then is suspect, except in a cluster, whose nodes and
+        // replicas each begin at another version.
+        let may_lack_entry = branch.cluster.is_some() || source.time_of(applied).is_none();
+        let has_no_time = time_ms.is_none() && may_lack_entry;
         if presence == Presence::Unknown && has_no_time && !has_left_cluster {
             presence = Presence::Present;
         }

@@ -35,9 +35,7 @@ use crate::location::ClusterUrl;
 use crate::runtime::{BackgroundRuntime, wait};
 use crate::storage::state_machine::referenced_version;
 use crate::transport::tls::{Tls, tls_hint};
-use crate::transport::{
-    Confirmation, FeedMessage, FollowRequest, Identified, Peer, identify, unavailable,
-};
+use crate::transport::{Confirmation, FeedMessage, FollowRequest, Peer, identify, unavailable};
 
 /// How long a reader tolerates a replica that makes no progress.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -295,6 +293,9 @@ struct Upstream {
     ids: (StoreId, u32),
     key_file: Option<Vec<u8>>,
     peer: Peer,
+    /// The node had the committed entries after `log_start`, up to `version`, when it answered.
+    log_start: Version,
+    version: Version,
 }
 
 impl Upstreams {
@@ -307,29 +308,8 @@ impl Upstreams {
         let endpoints = self.endpoints.lock().clone();
         for _ in &endpoints {
             let index = self.next.fetch_add(1, Relaxed) % endpoints.len();
-            let Endpoint { address, tls } = &endpoints[index];
-            match identify(address, tls.as_ref()).await {
-                // The first node that answers determines the cluster, and all others must match it.
-                Ok(Identified { store, cluster, .. })
-                    if *self.cluster.get_or_init(|| (store, cluster)) != (store, cluster) =>
-                {
-                    failure = Status::unavailable(format!(
-                        "{address} is a node of another cluster now, as after a restore: detach the mirrors, and attach them again"
-                    ));
-                }
-                Ok(Identified {
-                    store,
-                    cluster,
-                    key_file,
-                    peer,
-                    ..
-                }) => {
-                    let node = Upstream {
-                        address: address.clone(),
-                        ids: (store, cluster),
-                        key_file,
-                        peer,
-                    };
+            match self.identify(&endpoints[index]).await {
+                Ok(node) => {
                     *self.current.lock() = Some(node.clone());
                     return Ok(node);
                 }
@@ -337,6 +317,46 @@ impl Upstreams {
             }
         }
         Err(failure)
+    }
+
+    /// Returns the node that retains most of the commits after the version `last`.
+    ///
+    /// Nodes differ in this. One that has joined late lacks the commits from before that.
+    async fn connect_for_history(&self, last: Version) -> Result<Upstream, Status> {
+        let mut best = self.connect().await?;
+        let endpoints = self.endpoints.lock().clone();
+        for endpoint in &endpoints {
+            if best.log_start <= last {
+                break;
+            }
+            if let Ok(node) = self.identify(endpoint).await
+                && node.log_start < best.log_start
+                && node.version > last
+            {
+                best = node;
+            }
+        }
+        Ok(best)
+    }
+
+    /// Connects to the node at an endpoint, unless it belongs to another cluster.
+    async fn identify(&self, Endpoint { address, tls }: &Endpoint) -> Result<Upstream, Status> {
+        let node = identify(address, tls.as_ref()).await?;
+        let ids = (node.store, node.cluster);
+        // The first node that answers determines the cluster, and all others must match it.
+        if *self.cluster.get_or_init(|| ids) != ids {
+            return Err(Status::unavailable(format!(
+                "{address} is a node of another cluster now, as after a restore: detach the mirrors, and attach them again"
+            )));
+        }
+        Ok(Upstream {
+            address: address.clone(),
+            ids,
+            key_file: node.key_file,
+            peer: node.peer,
+            log_start: node.log_start,
+            version: node.version,
+        })
     }
 
     /// Stops using `node`, so that the next request goes to another one.
@@ -495,7 +515,13 @@ async fn follow(
     nodes: &Upstreams,
     writer: ReplicaWriter,
 ) -> Result<(), Status> {
-    let node = nodes.connect().await?;
+    let node = if writer.since.with_history {
+        nodes
+            .connect_for_history(Version(writer.since.version))
+            .await?
+    } else {
+        nodes.connect().await?
+    };
     let saved = writer.saved;
     tracing::debug!(
         address = node.address,
@@ -599,6 +625,7 @@ impl ReplicaWriter {
         let Some(lock) = store.cluster_node().try_lock()? else {
             return Ok(None);
         };
+        store.replication_target().finish_interrupted_install()?;
         let log = store.log();
         // Entries that a crashed process wrote but did not publish are committed too. Take the
         // append lock to repair a torn tail, and then publish them.

@@ -260,14 +260,17 @@ impl<'a> ReplicaLog<'a> {
                 segment: first,
                 position: HEADER,
             });
-            self.head.set_durable(version);
-            self.head.publish(version);
 
             // Remove the oldest first, so that a crash leaves only the gap before the new segment.
             for segment in old_segments.into_iter().filter(|segment| *segment < first) {
                 self.files.remove_segment(segment)?;
             }
             self.files.sync_directory()?;
+
+            // Publish last. A reader that saw the version beside the old segments would take the
+            // history for complete.
+            self.head.set_durable(version);
+            self.head.publish(version);
             self.head.end_append(self.head.end());
             Ok(())
         })

@@ -981,9 +981,9 @@ fn pages_differ_from_those_at_the_same_addresses_in_another_nodes_packs() {
     assert!(old.differing_pages(&new).unwrap().contains(&PageNo(2)));
 }
 
-/// An installation publishes its version before it removes the segments of the old log.
+/// A crash of the machine can bring back a segment that an installation has removed.
 #[test]
-fn the_past_counts_as_pruned_while_a_checkpoint_is_being_installed() {
+fn the_past_counts_as_pruned_beside_a_segment_from_before_an_installed_checkpoint() {
     let dir = tempfile::tempdir().unwrap();
     let node = open(&dir);
     commit(&node, BranchId::MAIN, &[(1, 1)]).unwrap();

@@ -1,6 +1,6 @@
 //! Crashes the process or the machine at each system call of commits, recovery, checkpoints,
-//! log compression, garbage collection, rebuilds and key rotations. Afterwards no data is lost or
-//! corrupt, and a retry succeeds.
+//! log compression, garbage collection, rebuilds, key rotations and installations. Afterwards no
+//! data is lost or corrupt, and a retry succeeds.
 //!
 //! `MANIAC_STRIDE=1` tests every call; the default is one in nine.
 
@@ -626,4 +626,67 @@ fn a_tag_opens_whatever_was_collected() {
             .unwrap()[0],
         3
     );
+}
+
+/// A replica keeps its old state, or gets the checkpoint. A reader that sees the checkpoint's
+/// version also sees that the earlier history is gone.
+#[test]
+fn the_installation_of_a_checkpoint() {
+    // Both worlds have one seed, and so the replica has the id of the leader's store.
+    let leader_world = World::new(7);
+    prepare(&leader_world, None);
+    let leader = open(&leader_world, None).unwrap();
+    leader.checkpointer().run().unwrap().unwrap();
+    let image = leader.replication_source().checkpoint_image().unwrap();
+    let image = image.unwrap();
+
+    let mut seen_by_readers = BTreeSet::new();
+    for last in [Last::OfProcess, Last::OfMachine] {
+        for call in 1.. {
+            let world = World::new(7);
+            let reader = open(&world, None).unwrap();
+            let old = commit(&reader, BranchId::MAIN, &[1], 1);
+            let replica = reader.log().replica();
+            replica.save_state(&Default::default()).unwrap();
+            let old_state = visible(&reader);
+            let reader = (last == Last::OfProcess).then_some(reader);
+
+            let chances = Chances {
+                last_call: Some((call, last)),
+                ..Chances::default()
+            };
+            let install = |_| {
+                let store = open(&world, None).unwrap();
+                store.replication_target().install(&image).unwrap();
+            };
+            let ended = world.run(chances, vec![Box::new(install)]);
+
+            if let Some(reader) = &reader {
+                seen_by_readers.insert(reader.head());
+                if reader.head() == image.version() {
+                    let has_old = reader.refs().has_version(BranchId::MAIN, old).unwrap();
+                    assert!(!has_old, "call {call}");
+                }
+            }
+
+            // A process that has the replica open takes over. Otherwise, a new one opens it.
+            let store = reader.unwrap_or_else(|| open(&world, None).unwrap());
+            let target = store.replication_target();
+            target.finish_interrupted_install().unwrap();
+            let replica = store.log().replica();
+            replica.publish_committed(store.log().head().written());
+            if store.refresh().unwrap() == old {
+                assert_eq!(visible(&store), old_state, "{last:?}, call {call}");
+                target.install(&image).unwrap();
+            }
+            assert_eq!(visible(&store), visible(&leader), "{last:?}, call {call}");
+            assert_eq!(store.log().start().unwrap(), image.version());
+            assert_eq!(store.fsck().check().unwrap(), [], "{last:?}, call {call}");
+
+            if !ended.killed[0] {
+                break;
+            }
+        }
+    }
+    assert_eq!(seen_by_readers.len(), 2, "{seen_by_readers:?}");
 }

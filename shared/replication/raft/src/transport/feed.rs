@@ -15,7 +15,7 @@ use tonic::Status;
 
 use super::proto::{FeedMessage, FollowRequest};
 use crate::node::Node;
-use crate::storage::reader::{EntryReader, point_at};
+use crate::storage::reader::EntryReader;
 use crate::storage::state_machine::checkpoint;
 
 /// How often an idle feed checks whether its replica has disconnected.
@@ -121,19 +121,13 @@ impl Feed {
     /// Sends the oldest checkpoint that the log continues, or none if the log is complete.
     fn send_oldest_checkpoint(&self) -> Result<Version, FeedEnd> {
         let log = self.node.log();
-        let purged = self
-            .node
-            .purged()?
-            .map_or(Version(0), |purged| purged.version);
-        // The term of the checkpoint's version must be known, so it is either the purge point or
-        // the version of an entry in the log.
+        // Raft may have purged more than the store, whose entries a replica can still use.
         let start = log.start()?;
-        let min = if start > purged { start.next() } else { purged };
-        if min == Version(0) {
+        if start == Version(0) {
             // The log begins at version 1, so the replica needs no checkpoint.
-            return Ok(min);
+            return Ok(start);
         }
-        match CheckpointImage::oldest(log, min)? {
+        match CheckpointImage::oldest(log, start)? {
             Some(image) => self.send_checkpoint((image.version(), Some(image))),
             None => self.send_checkpoint(checkpoint(&self.node)?),
         }
@@ -161,10 +155,11 @@ impl Feed {
             ended?;
             sent?;
         }
-        let last = point_at(&self.node, version)?.unwrap_or(LogPoint {
+        // A read replica has no use for the term, which is unknown if the entry has been pruned.
+        let last = LogPoint {
             term: Term(0),
             version,
-        });
+        };
         self.send(FeedMessage::end_of_checkpoint(last))?;
         tracing::info!(%version, "checkpoint sent to a read replica");
         Ok(version)

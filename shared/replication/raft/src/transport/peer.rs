@@ -536,6 +536,10 @@ pub(crate) struct Identified {
     pub store: StoreId,
     pub cluster: u32,
     pub key_file: Option<Vec<u8>>,
+    /// The version before the first entry that the node's store retains.
+    pub log_start: Version,
+    /// The newest version that the node knows to be committed.
+    pub version: Version,
 }
 
 /// Connects to the node at `address` without knowing its id or its store.
@@ -546,6 +550,8 @@ pub(crate) async fn identify(address: &str, tls: Option<&Arc<Tls>>) -> Result<Id
         node,
         key_file,
         cluster,
+        log_start,
+        version,
     } = peer.identity(IDENTIFY_TIMEOUT).await?;
     let store = store
         .try_into()
@@ -557,5 +563,7 @@ pub(crate) async fn identify(address: &str, tls: Option<&Arc<Tls>>) -> Result<Id
         store,
         cluster,
         key_file,
+        log_start: Version(log_start),
+        version: Version(version),
     })
 }

@@ -269,6 +269,12 @@ pub struct Identity {
     /// A random number that distinguishes clusters created from copies of the same store.
     #[prost(uint32, tag = "4")]
     pub cluster: u32,
+    /// The version before the first entry that the node's store retains.
+    #[prost(uint64, tag = "5")]
+    pub log_start: u64,
+    /// The newest version that the node knows to be committed.
+    #[prost(uint64, tag = "6")]
+    pub version: u64,
 }
 /// A node that has neither founded nor joined its cluster. It answers every request with
 /// `UNAVAILABLE`, and with this message as the details of that status.

@@ -372,6 +372,8 @@ impl node_server::Node for Handler {
             node: self.id,
             key_file,
             cluster: self.cluster,
+            log_start: self.node.log().start().map_err(unavailable)?.0,
+            version: self.node.store.head().0,
         }))
     }
 

@@ -12,6 +12,7 @@ use crate::lock::with_checkpoint_lock;
 use crate::open::key_choice;
 use crate::replication::install::{
     ARRIVING, CheckpointImage, INCOMING, IncomingCheckpoint, finish_install,
+    finish_interrupted_install,
 };
 use crate::store::Store;
 
@@ -152,6 +153,15 @@ impl<'a> ReplicationTarget<'a> {
         })?;
         tracing::info!(store = %self.log.path().display(), version = %image.version(), "checkpoint installed");
         self.epochs.switch_if_outdated()
+    }
+
+    /// Completes an installation that another process has begun and not survived. Opening a store
+    /// does that too, so only a process that had it open already needs to call this.
+    ///
+    /// # Errors
+    /// `Log` if a file operation fails.
+    pub fn finish_interrupted_install(&self) -> Result<(), StoreError> {
+        finish_interrupted_install(self.log)
     }
 
     /// Starts receiving a checkpoint, and discards any earlier incomplete one.
