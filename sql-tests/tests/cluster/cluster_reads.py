@@ -148,6 +148,39 @@ def no_copy_of_a_node_silently_lacks_commits():
     assert value(connect("api.db"), COUNTER) == 1
 
 
+@case
+def a_node_without_tables_does_not_empty_a_copy():
+    """The node stops before the first table is created: without any page, and with one."""
+    cluster = Cluster().start().await_health()
+    cluster.stop("c")
+    commit("a", "PRAGMA user_version = 7")
+    copy = connect("copy.db")
+    copy.execute("CREATE TABLE last_night(n)")
+    pooled = open_node("c")
+
+    for version, statement in (
+        (7, "PRAGMA user_version = 8"),
+        (8, "CREATE TABLE IF NOT EXISTS counter(n)"),
+    ):
+        for db in pooled, open_node("c"):
+            fails(lambda: db.backup(copy), "disk I/O error")
+            assert "may be behind" in last_error(db)
+            fails(lambda: db.backup(copy, pages=1), "disk I/O error")
+        assert value(copy, "SELECT name FROM sqlite_schema") == "last_night"
+
+        # The connection forgets the page that it was shown meanwhile.
+        cluster.start("c").await_health()
+        assert value(pooled, "PRAGMA user_version") == version
+        assert value(pooled, "PRAGMA integrity_check") == "ok"
+        assert value(pooled, "PRAGMA freelist_count") == 0
+        cluster.stop("c")
+        commit("a", statement)
+
+    cluster.start("c").await_health()
+    pooled.backup(copy)
+    assert value(copy, "SELECT name FROM sqlite_schema") == "counter"
+
+
 def in_shell(sql, parameters=""):
     """Returns the errors of the stock shell on member c."""
     uri = f"file:{store('c')}?vfs=maniac{parameters}"

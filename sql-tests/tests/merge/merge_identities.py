@@ -522,4 +522,76 @@ def reused_ids():
     assert rows(main, "SELECT a, b FROM notes") == [(1, 2)]
 
 
+REPLACEMENT = "DELETE FROM notes WHERE id = 2; INSERT INTO notes(token) VALUES ('new');"
+
+
+def write_and_merge(way, script):
+    """One side sets `a` in the last note, and the other runs a script. Returns the merge's call."""
+    setup = """CREATE TABLE notes(id INTEGER PRIMARY KEY, token, a, b);
+        INSERT INTO notes(token) VALUES ('first'), ('old');
+        CREATE TABLE tags(name TEXT PRIMARY KEY);
+        INSERT INTO tags VALUES ('one')"""
+    if way == "pull":
+        ours, theirs = clones(setup)
+        theirs.executescript(script)
+        call(theirs, "push")
+        request = [ours, "pull"]
+    elif way == "branch":
+        ours, theirs = branches(setup, "dev")
+        theirs.executescript(script)
+        request = [ours, "merge", "dev"]
+    else:
+        (ours,) = branches(setup)
+        name = value(ours, "SELECT maniac_temporary_branch()")
+        open_store("s", name).executescript(script)
+        if way == "fork of a temporary branch":
+            name = value(ours, f"SELECT maniac_temporary_branch('{name}')")
+        ours.execute("SELECT maniac_branch_keep(?, 'dev')", [name]).fetchall()
+        request = [ours, "merge", "dev"]
+    ours.execute("UPDATE notes SET a = 'old' WHERE id = 2")
+    return request
+
+
+@case
+def smoke_an_id_that_is_reused_within_one_commit_is_another_row():
+    scripts = [
+        f"BEGIN; {REPLACEMENT} COMMIT",
+        f"BEGIN IMMEDIATE; {REPLACEMENT} UPDATE notes SET b = zeroblob(9000) WHERE id = 2; COMMIT",
+        REPLACEMENT,
+        "DELETE FROM notes; INSERT INTO notes(token) VALUES ('other'), ('new'), ('third')",
+    ]
+    ways = "branch", "pull", "temporary branch", "fork of a temporary branch"
+    for way, script in itertools.product(ways, scripts):
+        print(way, script)
+        request = write_and_merge(way, script)
+
+        fails(lambda request=request: call(*request), "conflict")
+
+        call(*request, "theirs")
+        assert rows(request[0], "SELECT token, a FROM notes WHERE id = 2") == [("new", None)]
+
+
+@case
+def smoke_an_update_of_the_last_row_merges_by_column():
+    twice = "UPDATE notes SET b = 0 WHERE id = 2; UPDATE notes SET b = 1 WHERE id = 2;"
+    upsert = "INSERT INTO notes(id) VALUES (2) ON CONFLICT DO UPDATE SET b = 1;"
+    scripts = [
+        twice,
+        upsert * 2,
+        # The new tag has the rowid 2, like the note.
+        f"INSERT INTO tags VALUES ('two'); {twice}",
+        "UPDATE tags SET name = 'uno'; UPDATE notes SET b = 0 WHERE id = 1;"
+        "REPLACE INTO notes(id, token, b) VALUES (2, 'old', 1);",
+        f"INSERT INTO notes(token) VALUES ('brief'); DELETE FROM notes WHERE id = 3; {twice}",
+    ]
+    for way, script in itertools.product(("branch", "pull", "temporary branch"), scripts):
+        print(way, script)
+        request = write_and_merge(way, f"BEGIN; {script} COMMIT")
+
+        assert not call(*request)["conflicts"]
+
+        merged = rows(request[0], "SELECT token, a, b FROM notes WHERE id = 2")
+        assert merged == [("old", "old", 1)], merged
+
+
 run_case(globals())

@@ -463,6 +463,48 @@ def a_history_is_complete_although_a_new_replica_is_slow():
             assert mirror.warnings == "NULL", vars(mirror)
 
 
+def prune_history(source):
+    """Commits until the store retains none of the versions that it has now."""
+    version = maniac_json("log", source.store, "-n", 1)[0]["version"]
+    source.control("SELECT maniac_retain(0)")
+    for _ in range(5):
+        source.write("UPDATE t SET v = v + 1; SELECT maniac_checkpoint(); SELECT maniac_gc()")
+    maniac("sql", source.store, "--at", version + 1, "SELECT 1", code=4)
+
+
+@case
+def smoke_a_restore_is_refused_after_its_history_is_pruned():
+    source = Store("main")
+    source.write("INSERT INTO t VALUES (2, 20)")
+    with contextlib.closing(RestartedMirror(source)) as mirror:
+        mirror.rows()
+        source.restore()
+        prune_history(source)
+        # The evidence is part of the store, so it survives a further backup and an erasure.
+        maniac("backup", source.store, "moved")
+        shutil.rmtree(source.store)
+        os.rename("moved", source.store)
+        source.erase()
+
+        rows, refusal = outcome(mirror)
+
+        assert "went back to a backup" in str(refusal), refusal
+        assert rows == source.rows()
+
+
+@case
+def smoke_a_restore_that_loses_nothing_is_followed_after_its_history_is_pruned():
+    source = Store("main")
+    with contextlib.closing(RestartedMirror(source)) as mirror:
+        mirror.rows()
+        shutil.rmtree("older")
+        maniac("backup", source.store, "older")
+        source.restore()
+        prune_history(source)
+
+        assert mirror.rows() == source.rows()
+
+
 @case
 def events_of_a_switched_link():
     """When a symbolic link is switched to another store, its consumers refuse to continue."""

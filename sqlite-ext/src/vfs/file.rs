@@ -17,7 +17,7 @@ use super::busy_handler::BusyHandler;
 use super::database::{Pragma, lock_level};
 use super::journal::Journal;
 use super::journal_names::JournalName;
-use super::statement::{lock_purpose, runs_vacuum_into};
+use super::statement::{lock_purpose, runs_vacuum_into, write_counters};
 use super::temporary::TemporaryFile;
 use super::{vacuum_into, waiting};
 use crate::errors::{VfsError, VfsResult, catch_panic, print};
@@ -342,6 +342,9 @@ unsafe extern "C" fn lock(file: *mut ffi::sqlite3_file, level: c_int) -> c_int {
             if let OpenFile::Temporary(file) = file {
                 vacuum_into::check(file.database.branch().store(), is_vacuum_into)?;
                 file.run(|database| database.lock(lock_level(level)))?;
+                if level == ffi::SQLITE_LOCK_RESERVED {
+                    file.database.insert_watch.begin(write_counters(connection));
+                }
             }
             if let OpenFile::Database(session) = file {
                 vacuum_into::check(session.database.store(), is_vacuum_into)?;
@@ -357,6 +360,10 @@ unsafe extern "C" fn lock(file: *mut ffi::sqlite3_file, level: c_int) -> c_int {
                     return Ok(ffi::SQLITE_INTERRUPT);
                 }
                 session.explain(locked)?;
+                if level == ffi::SQLITE_LOCK_RESERVED {
+                    let watch = &mut session.database.connection.insert_watch;
+                    watch.begin(write_counters(connection));
+                }
             }
             Ok(ffi::SQLITE_OK)
         });
@@ -430,6 +437,7 @@ unsafe extern "C" fn file_control(
 
         let connection = (*file.cast::<FileHandle>()).connection;
         let busy_handler = (*file.cast::<FileHandle>()).busy_handler;
+        let counters = || write_counters(connection_of(file));
         on_file(file, |file| match (file, op) {
             (OpenFile::Database(session), ffi::SQLITE_FCNTL_SYNC) => {
                 // This is the first phase of a commit. It names a super-journal if several
@@ -437,6 +445,7 @@ unsafe extern "C" fn file_control(
                 let super_journal = argument.cast::<c_char>().cast_const();
                 let super_journal =
                     (!super_journal.is_null()).then(|| CStr::from_ptr(super_journal).to_bytes());
+                session.database.connection.insert_watch.end(counters());
                 let committed = busy_handler.during(|| session.database.commit(super_journal));
                 session.explain(committed)?;
                 Ok(ffi::SQLITE_OK)
@@ -463,6 +472,7 @@ unsafe extern "C" fn file_control(
                 Ok(ffi::SQLITE_OK)
             }
             (OpenFile::Temporary(file), ffi::SQLITE_FCNTL_COMMIT_PHASETWO) => {
+                file.database.insert_watch.end(counters());
                 file.run(|database| database.commit())
                     .map_err(VfsError::in_second_phase)?;
                 Ok(ffi::SQLITE_OK)

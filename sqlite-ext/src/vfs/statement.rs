@@ -8,7 +8,7 @@
 use std::ffi::CStr;
 use std::hash::{DefaultHasher, Hasher};
 
-use maniac_connection::LockPurpose;
+use maniac_connection::{LockPurpose, WriteCounters};
 use maniac_sqlite_format::tokens;
 use rusqlite::ffi;
 
@@ -37,6 +37,23 @@ pub(crate) unsafe fn lock_purpose(connection: *mut ffi::sqlite3) -> LockPurpose 
         LockPurpose::Read
     } else {
         LockPurpose::NoStatement
+    }
+}
+
+/// Returns what a connection has counted of its writes.
+///
+/// # Safety
+/// As for [`lock_purpose`].
+pub(crate) unsafe fn write_counters(connection: *mut ffi::sqlite3) -> WriteCounters {
+    if connection.is_null() {
+        return WriteCounters::default();
+    }
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        WriteCounters {
+            changes: ffi::sqlite3_total_changes(connection).cast_unsigned(),
+            last_rowid: ffi::sqlite3_last_insert_rowid(connection),
+        }
     }
 }
 

@@ -4,6 +4,7 @@
 //! is normally made then. The second (`finish_commit`) follows when all are synced. If the
 //! transaction spans several databases, each one's [`Member`] waits for the others.
 
+use std::mem;
 use std::time::Duration;
 
 use maniac_base::{PageNo, PageSource};
@@ -15,6 +16,7 @@ use crate::error::ConnectionError;
 use crate::group::{Member, commit_together};
 use crate::page_one::{self, schema_cookie};
 use crate::peers::Joining;
+use crate::reused_ids::CommitPages;
 use crate::state::{ConnectionState, Joined, Transition, WriteState, Writing, finish};
 
 impl Database {
@@ -204,6 +206,16 @@ impl Database {
         // Record the source of a merge, or the version whose rows an undo has restored.
         captured.payload.merged = self.merged;
         captured.payload.restored = self.restored;
+        // A merge and an undo keep their own account of the rows that they write.
+        if self.merged.is_none() && self.restored.is_none() {
+            let mut reused_ids = self.insert_watch.take_reused_ids(CommitPages {
+                before: &transaction.before(),
+                after: transaction,
+                written: &changed,
+            });
+            reused_ids.extend(mem::take(&mut self.reused_ids));
+            captured.payload.reused_ids = reused_ids;
+        }
         Ok(Some((changed, captured)))
     }
 }

@@ -14,14 +14,16 @@ use std::time::Duration;
 
 use maniac_base::{BranchId, PageNo, PageSource, Version};
 use maniac_diff::PageHints;
-use maniac_store::{Durability, QueueTicket, Store, Transaction};
+use maniac_store::{Durability, QueueTicket, ReusedIds, Store, Transaction};
 
 use crate::capture::{Capture, Captures};
 use crate::committer::Committer;
 use crate::error::ConnectionError;
 use crate::freshness::{LockPurpose, ReadLevel};
 use crate::peers::{ConnectionId, Journalled, WriterRegistration};
+use crate::placeholder::Placeholder;
 use crate::process::Process;
+use crate::reused_ids::InsertWatch;
 use crate::state::{ConnectionState, Level, Transition};
 use crate::view::View;
 use crate::{bytes, file_attributes, page_one};
@@ -44,6 +46,10 @@ pub struct Database {
     pub(crate) merged: Option<(BranchId, Version)>,
     /// The version from which the next commit restores rows, if it is an undo.
     pub(crate) restored: Option<Version>,
+    /// The reused ids of the next commit, if it joins several transactions.
+    pub(crate) reused_ids: ReusedIds,
+    /// The host gives it the counters of its connection.
+    pub insert_watch: InsertWatch,
     /// True while SQLite has a journal open for this database, which means that it has changed
     /// pages.
     journalled: Journalled,
@@ -86,6 +92,8 @@ impl Database {
             durability: Durability::Full,
             merged: None,
             restored: None,
+            reused_ids: ReusedIds::new(),
+            insert_watch: InsertWatch::default(),
             hints: PageHints::default(),
             journalled: Journalled::default(),
             must_reread: false,
@@ -194,9 +202,14 @@ impl Database {
             self.must_reread |= self.view.was_truncated();
             // Pages from SQLite's cache would bypass `check_read`. Empty it only once, because that
             // restarts a backup, which would never get past its first page.
-            self.must_reread |= self.view.freshness.is_schema_only() && !was_schema_only;
+            // Empty it afterwards too, since it may hold a placeholder.
+            self.must_reread |= self.view.freshness.is_schema_only() != was_schema_only;
         }
         if level >= Level::Reserved && self.level() == Level::Shared {
+            if self.placeholder()?.is_some() {
+                // No commit may build on pages that the store does not have.
+                self.view.freshness.check_current(self.store())?;
+            }
             // A branch that follows a plain SQLite file is written only by that file's capture.
             self.view.check_not_followed()?;
             self.transition(|state, database| state.reserve(&mut database.view, purpose))?;
@@ -263,11 +276,25 @@ impl Database {
         }
     }
 
+    /// Returns the pages that stand in for the pinned ones, if the transaction needs any.
+    fn placeholder(&self) -> Result<Option<Placeholder>, ConnectionError> {
+        if !self.view.freshness.is_schema_only() {
+            return Ok(None);
+        }
+        match self.state.pages()? {
+            Some(pages) => Placeholder::of(pages),
+            None => Ok(None),
+        }
+    }
+
     /// Returns the size of the database in bytes.
     ///
     /// # Errors
     /// Fails if no snapshot can be taken.
     pub fn size(&mut self) -> Result<u64, ConnectionError> {
+        if let Some(placeholder) = self.placeholder()? {
+            return Ok(bytes::length(&placeholder));
+        }
         match self.state.pages()? {
             Some(pages) => Ok(bytes::length(pages)),
             // SQLite may ask before it has taken a lock, when no snapshot is pinned.
@@ -298,6 +325,10 @@ impl Database {
     /// # Errors
     /// Fails if a page is unavailable or corrupt.
     pub fn read(&mut self, out: &mut [u8], offset: u64) -> Result<bool, ConnectionError> {
+        if let Some(placeholder) = self.placeholder()? {
+            // Its header differs from every stored one, so SQLite's cache check needs no help.
+            return Ok(bytes::read(&placeholder, out, offset)?);
+        }
         let outcome = match self.state.pages()? {
             Some(pages) => bytes::read(pages, out, offset),
             // SQLite reads the header before it has taken a lock, when no snapshot is pinned.

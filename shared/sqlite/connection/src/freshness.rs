@@ -139,13 +139,21 @@ impl Freshness {
         store: &Store,
         purpose: &dyn Fn() -> LockPurpose,
     ) -> Result<(), StoreError> {
+        if self.is_schema_only() && purpose() == LockPurpose::NoStatement {
+            self.check_current(store)?;
+        }
+        Ok(())
+    }
+
+    /// Fails if the transaction has begun although the node may be behind.
+    pub(crate) fn check_current(&self, store: &Store) -> Result<(), StoreError> {
         match &self.schema_only {
-            Some(reason) if purpose() == LockPurpose::NoStatement => Err(StoreError::NotCurrent {
+            Some(reason) => Err(StoreError::NotCurrent {
                 path: store.path().to_owned(),
                 reason: reason.clone(),
                 is_final: false,
             }),
-            _ => Ok(()),
+            None => Ok(()),
         }
     }
 

@@ -5,6 +5,7 @@
 //! | 16 | 2 | bytes of a page; 1 for 65,536 |
 //! | 24 | 4 | change counter |
 //! | 28 | 4 | pages in the database |
+//! | 32 | 4, 4 | the first freelist trunk; free pages |
 //! | 40 | 4 | schema cookie |
 //! | 44 | 28 | settings, such as the encoding, the user version and the application id |
 //! | 72 | 16 | reserved by SQLite; the label of a tracking branch, or `file_attributes` |
@@ -23,6 +24,8 @@ pub(crate) const CHANGE_COUNTER: usize = 24;
 /// SQLite reads this many bytes from the change counter on when it takes a SHARED lock.
 const CACHE_CHECK_BYTES: usize = 16;
 const PAGE_COUNT: usize = 28;
+const FREELIST_TRUNK: usize = 32;
+const FREE_PAGES: usize = 36;
 const SCHEMA_COOKIE: usize = 40;
 pub(crate) const LABEL: Range<usize> = 72..88;
 const VALID_FOR: usize = 92;
@@ -170,6 +173,31 @@ pub(crate) fn stamp(page: &mut [u8], page_count: u32, cookie: u32) {
     ] {
         page[at..at + 4].copy_from_slice(&value.to_be_bytes());
     }
+}
+
+/// Returns page 1 of a database without a schema, with SQLite's default page size.
+pub(crate) fn of_empty_database() -> Vec<u8> {
+    const PAGE_SIZE: u16 = 4096;
+    const HEADER_BYTES: usize = 100;
+    const TABLE_LEAF: u8 = 13;
+    let [high, low] = PAGE_SIZE.to_be_bytes();
+
+    let mut page = b"SQLite format 3\0".to_vec();
+    page.extend([high, low, JOURNAL_FORMAT, JOURNAL_FORMAT]);
+    // No bytes are reserved, and the three payload fractions have their only valid values.
+    page.extend([0, 64, 32, 32]);
+    page.resize(HEADER_BYTES, 0);
+    // The root of `sqlite_schema` has no free block and no cell, so its content starts at its end.
+    page.extend([TABLE_LEAF, 0, 0, 0, 0, high, low]);
+    page.resize(PAGE_SIZE.into(), 0);
+    page
+}
+
+/// Makes the header of a database of one page announce a second page, which is free.
+pub(crate) fn add_free_page(page: &mut [u8]) {
+    stamp(page, 2, cookie_of(page));
+    page[FREELIST_TRUNK..][..4].copy_from_slice(&2_u32.to_be_bytes());
+    page[FREE_PAGES..][..4].copy_from_slice(&1_u32.to_be_bytes());
 }
 
 /// The two bytes with the file format version, for writing and for reading.

@@ -4,13 +4,14 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
-use maniac_base::{BranchId, Kind, PageSource, Version};
-use maniac_store::{Ending, Snapshot, StoreError, TemporaryBranch, TemporaryView};
+use maniac_base::{BranchId, Kind, PageNo, PageSource, Version};
+use maniac_store::{Ending, ReusedIds, Snapshot, StoreError, TemporaryBranch, TemporaryView};
 
 use crate::committer::StoreCommitter;
 use crate::database::{Database, Target};
 use crate::error::ConnectionError;
 use crate::process::Process;
+use crate::reused_ids::{CommitPages, InsertWatch, deleted_ends};
 use crate::state::Level;
 use crate::{bytes, page_one};
 
@@ -22,6 +23,10 @@ pub struct TemporaryDatabase {
     view: TemporaryView,
     level: Level,
     has_uncommitted_writes: bool,
+    /// The pages that the transaction has written.
+    written: Vec<PageNo>,
+    /// The host gives it the counters of its connection.
+    pub insert_watch: InsertWatch,
     /// True if the host's page cache may be stale.
     must_reread: bool,
 }
@@ -36,6 +41,8 @@ impl TemporaryDatabase {
             view: TemporaryView::open(branch)?,
             level: Level::Unlocked,
             has_uncommitted_writes: false,
+            written: Vec::new(),
+            insert_watch: InsertWatch::default(),
             must_reread: false,
         })
     }
@@ -72,6 +79,7 @@ impl TemporaryDatabase {
     /// Lowers the lock to `Shared` or `Unlocked`, and discards uncommitted writes.
     pub fn unlock(&mut self, level: Level) {
         self.must_reread |= mem::take(&mut self.has_uncommitted_writes);
+        self.written.clear();
         if level == Level::Unlocked {
             self.view.end();
         } else {
@@ -122,6 +130,8 @@ impl TemporaryDatabase {
         if !offset.is_multiple_of(bytes.len() as u64) {
             return Err(ConnectionError::PartOfPage);
         }
+        self.written
+            .push(PageNo((offset / bytes.len() as u64 + 1) as u32));
         if offset == 0 {
             page_one::check_page_size(bytes)?;
             // A copied database may declare WAL mode, but a branch has no WAL file.
@@ -147,10 +157,25 @@ impl TemporaryDatabase {
     /// # Errors
     /// Fails if the branch has ended.
     pub fn commit(&mut self) -> Result<(), ConnectionError> {
-        if self.has_uncommitted_writes {
-            self.view.commit()?;
-            self.has_uncommitted_writes = false;
+        if !self.has_uncommitted_writes {
+            return Ok(());
         }
+        self.written.sort_unstable();
+        self.written.dedup();
+
+        // The branch is kept as one commit, so note now what that would no longer show.
+        self.view.commit(|before, after| {
+            let pages = CommitPages {
+                before,
+                after,
+                written: &self.written,
+            };
+            let mut reused_ids = deleted_ends(pages).unwrap_or_default();
+            reused_ids.extend(self.insert_watch.take_reused_ids(pages));
+            reused_ids
+        })?;
+        self.written.clear();
+        self.has_uncommitted_writes = false;
         Ok(())
     }
 
@@ -181,10 +206,11 @@ pub fn keep_temporary(
     let mut view = TemporaryView::open(temporary.clone())?;
     wait_for_write_lock(&mut view, timeout)?;
     let content = view.with_pages(|pages| pages.clone().finish())?;
+    let reused_ids = view.reused_ids()?;
 
     let refs = temporary.store().refs();
     let branch = refs.create_branch_from_base(name, temporary)?;
-    match commit_changes(process, branch.id, &content, timeout) {
+    match commit_changes(process, branch.id, &content, reused_ids, timeout) {
         Ok(version) => {
             temporary.end(Ending::Kept(name.to_owned()));
             Ok(version)
@@ -224,6 +250,7 @@ fn commit_changes(
     process: &Arc<Process>,
     branch: BranchId,
     content: &Snapshot,
+    reused_ids: ReusedIds,
     timeout: Duration,
 ) -> Result<Version, ConnectionError> {
     let base = content.original();
@@ -248,6 +275,7 @@ fn commit_changes(
         database.write(&content.page(no)?, u64::from(no.0 - 1) * page_size)?;
     }
     database.truncate(bytes::length(content))?;
+    database.reused_ids = reused_ids;
     database.commit(None)?;
     database.finish_commit()?;
     database.version()

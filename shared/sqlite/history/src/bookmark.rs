@@ -112,8 +112,12 @@ impl Bookmark {
             });
         }
         // The entry is pruned, but the branch had reached its version by the time of the commit.
-        match version_then {
-            Some(then) if then >= version => Ok(Presence::Present),
+        if version_then.is_some_and(|then| then >= version) {
+            return Ok(Presence::Present);
+        }
+        // The store was restored after the time of the commit, to a version before it.
+        match store.refs().recovered_after(time_ms)? {
+            Some(common) if common < version => Ok(Presence::Absent { common }),
             _ => Ok(Presence::Unknown),
         }
     }

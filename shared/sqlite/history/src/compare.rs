@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use maniac_base::{BranchId, PageError, PageNo, PageSource, Version};
 use maniac_diff::{DiffError, Extent, RowList, TableFilter, Tracker, resolve_filtered};
 use maniac_sqlite_format::Table;
-use maniac_store::{Entry, EntryKind, Snapshot};
+use maniac_store::{Entry, EntryKind, ReusedIds, Snapshot};
 
 /// Decides whether to derive a table's rows, given the version, the table at that version, and the
 /// estimated size of its changes.
@@ -29,6 +29,7 @@ pub(crate) fn spanning_entry(
         kind: EntryKind::Transaction,
         is_resync: false,
         restored: None,
+        reused_ids: ReusedIds::new(),
         is_merge: false,
         fast_forward: false,
         bytes: 0,

@@ -46,6 +46,7 @@ const COMMON_BYTES: usize = 112;
 const APPENDING: u32 = 1;
 const REKEYING: u32 = 2;
 const UNCONFIRMED: u32 = 4;
+const RECOVERED: u32 = 8;
 /// The number of waiters to wake that means all of them.
 const ALL_WAITERS: u32 = i32::MAX as u32;
 /// The longest sleep of a read-only process, which nobody wakes.
@@ -348,6 +349,18 @@ impl Head {
                 .appending
                 .fetch_and(!UNCONFIRMED, SeqCst);
         }
+    }
+
+    /// Returns true if nothing was appended since this head was rebuilt from a standalone log.
+    pub(crate) fn is_recovered(&self) -> bool {
+        self.words().appending.load(SeqCst) & RECOVERED != 0
+    }
+
+    /// The caller holds the append lock.
+    pub(crate) fn clear_recovered(&self) {
+        self.writable_words()
+            .appending
+            .fetch_and(!RECOVERED, SeqCst);
     }
 
     /// Records that the log is written up to `end`, and that no append is in progress.
@@ -692,6 +705,10 @@ fn fill(
     // In a copy of a node, the invisible entries may have been acknowledged to clients.
     if visible < end.version && committed.is_some_and(|committed| committed.unconfirmed) {
         words.appending.store(UNCONFIRMED, SeqCst);
+    }
+    // A reboot counts as a recovery too, because a restored disk image looks like one.
+    if committed.is_none() && end.version > Version(0) {
+        words.appending.store(RECOVERED, SeqCst);
     }
     words.magic.store(MAGIC, SeqCst);
 }

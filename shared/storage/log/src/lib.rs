@@ -50,7 +50,7 @@ pub use copied_log::{CopiedEnd, TAIL_SUFFIX, kept_tails};
 pub use copy::{CLOCK_TOLERANCE_MS, EntryCopy};
 pub use create::{create_joining_log, create_log, create_log_copy, log_exists, needs_recovery};
 pub use entry::{
-    BranchNote, Defect, EntryKind, EntryRef, Form, FrameRef, Header, Stored, TagNote,
+    BranchNote, Defect, EntryKind, EntryRef, Form, FrameRef, Header, ReusedIds, Stored, TagNote,
     TransactionNote,
 };
 pub use error::LogError;

@@ -56,6 +56,7 @@ pub(crate) struct Assigned {
     pub durable: Version,
     /// True if another entry of the same atomic group follows.
     pub more: bool,
+    pub after_recovery: bool,
     pub encrypted: bool,
 }
 
@@ -110,6 +111,7 @@ impl<'a> NewEntry<'a> {
             time_ms,
             durable,
             more,
+            after_recovery,
             encrypted,
         } = assigned;
         // An empty part is not encrypted, and so has no tag.
@@ -143,6 +145,7 @@ impl<'a> NewEntry<'a> {
             derived: self.derived,
             fast_forward: self.fast_forward,
             more,
+            after_recovery,
             // A distance that does not fit is stored as 0, which means unknown.
             unsynced: u16::try_from(version.0 - durable.0).unwrap_or(0),
         }

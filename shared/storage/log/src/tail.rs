@@ -123,6 +123,7 @@ impl TailWriter {
         let durable = self.head.durable();
         let count = proposal.entries.len();
         let is_encrypted = self.files.keys().is_some();
+        let is_recovered = self.head.is_recovered();
         let mut entries = Vec::with_capacity(count);
         for (n, (new_entry, prepared)) in proposal.entries.into_iter().enumerate() {
             let version = Version(start.version.0 + 1 + n as u64);
@@ -131,6 +132,7 @@ impl TailWriter {
                 time_ms,
                 durable,
                 more: n + 1 < count,
+                after_recovery: n == 0 && is_recovered,
                 encrypted: is_encrypted,
             });
             entries.push(PendingEntry {
@@ -140,6 +142,9 @@ impl TailWriter {
             });
         }
         let end = self.write_with_headers(start, entries)?;
+        if is_recovered && count > 0 {
+            self.head.clear_recovered();
+        }
 
         // Visible entries are never truncated, so none may follow an entry that still can be.
         // `full` is the newest version that was written with `Durability::Full`.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use maniac_base::{BranchId, PageNo, Version};
-use maniac_log::{Defect, EntryKind, Header, TARGET_BYTES, TransactionNote};
+use maniac_log::{Defect, EntryKind, Header, ReusedIds, TARGET_BYTES, TransactionNote};
 
 use crate::archive::Reach;
 use crate::epoch::Epoch;
@@ -30,6 +30,8 @@ pub struct Entry {
     pub is_resync: bool,
     /// See [`TransactionNote::restored`].
     pub restored: Option<Version>,
+    /// The rows that the transaction has replaced by new ones, as far as that is known.
+    pub reused_ids: ReusedIds,
     /// True if the transaction merges another branch.
     pub is_merge: bool,
     /// See [`Header::fast_forward`]. More pages than `pages` then differ from the base.
@@ -345,6 +347,7 @@ impl Entries {
             kind: header.kind.expect("entries that count are of known kinds"),
             is_resync: note.is_resync,
             restored: note.restored,
+            reused_ids: note.reused_ids,
             is_merge: note.merged.is_some(),
             fast_forward: header.fast_forward,
             bytes: header.length,

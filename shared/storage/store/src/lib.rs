@@ -74,6 +74,7 @@ mod open_state;
 mod outdated_files;
 mod permissions;
 mod rebuild;
+mod recoveries;
 mod refs;
 mod replication;
 mod reserve;
@@ -127,8 +128,8 @@ pub use lock::{Task, TaskLock};
 pub use maniac_chunk::{Compression, Method};
 pub use maniac_crypto::{GivenKey, KeyChoice, MasterKey, set_process_key};
 pub use maniac_log::{
-    BusyHandler, Durability, EntryKind, FORMAT, HeadFingerprint, Header, LogError, StoreId,
-    TruncationCount,
+    BusyHandler, Durability, EntryKind, FORMAT, HeadFingerprint, Header, LogError, ReusedIds,
+    StoreId, TruncationCount,
 };
 pub use open::OpenOptions;
 pub use permissions::Permissions;

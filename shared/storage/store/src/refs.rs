@@ -571,6 +571,19 @@ impl<'a> Refs<'a> {
         }
     }
 
+    /// Returns the version from which the store continued after its first copy, restore or reboot
+    /// that is later than `time_ms`. Its history has no newer version that is as old as that time.
+    /// Pruning does not change the answer.
+    ///
+    /// # Errors
+    /// `Log` if a file cannot be read.
+    pub fn recovered_after(&self, time_ms: i64) -> Result<Option<Version>, StoreError> {
+        self.epochs.refresh()?;
+        let epoch = self.epochs.current();
+        let index = epoch.index.read();
+        Ok(index.recoveries().first_after(time_ms))
+    }
+
     /// Returns true if a version of a branch is on this node's disk. Removed files that this
     /// process still has open do not count.
     ///

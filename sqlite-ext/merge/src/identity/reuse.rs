@@ -230,6 +230,7 @@ fn may_have_deleted(base: &Snapshot, head: &Snapshot) -> Result<bool> {
         may_have_deleted |= !entry.fast_forward
             && (entry.derived
                 || entry.restored.is_some()
+                || !entry.reused_ids.is_empty()
                 || entry.references.is_some()
                 || Some(entry.version) == merge);
         each(&entry.changeset, |_, change| {

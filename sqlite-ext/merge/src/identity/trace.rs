@@ -749,6 +749,17 @@ impl<'t> Tracer<'t> {
                 }
             }
         }
+
+        // Neither shows a row that was replaced, which only the writer could know.
+        if let Some(lowest) = entry.reused_ids.get(self.table)
+            && let (Some(before), Some(after)) = (rows(entry.base)?, rows(entry.version)?)
+        {
+            for &id in followed_ids.range(lowest..) {
+                if before.has(id)? && after.has(id)? {
+                    changes.extend([(Op::Delete, id), (Op::Insert, id)]);
+                }
+            }
+        }
         Ok(changes)
     }
 

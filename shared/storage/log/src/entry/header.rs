@@ -20,6 +20,8 @@ const FORMS: u8 = 4;
 const ENCRYPTED: u8 = 8;
 /// Flag: the pages that the entry lacks are those of the version that it merges.
 const FAST_FORWARD: u8 = 16;
+/// Flag: the entry is the first one after the log was recovered.
+const AFTER_RECOVERY: u8 = 32;
 /// The form of an encrypted part.
 const ENCRYPTED_PART: u8 = 1;
 /// Up to this size, the buffer for the whole entry is allocated at once.
@@ -93,6 +95,9 @@ pub struct Header {
     /// True if the next entry belongs to the same *atomic group*: a run of entries that commit
     /// together, one for each branch.
     pub more: bool,
+    /// True for the first entry after a copy, a restore or a reboot of a standalone store. Its
+    /// version may have belonged to another commit before.
+    pub after_recovery: bool,
     /// The number of versions, including this one, that were not yet durable when the entry was
     /// written; 0 if unknown. A log that lacks any earlier version is corrupt, not torn.
     pub unsynced: u16,
@@ -278,6 +283,7 @@ impl Header {
             (self.more, MORE),
             (self.encrypted, ENCRYPTED),
             (self.fast_forward, FAST_FORWARD),
+            (self.after_recovery, AFTER_RECOVERY),
         ] {
             if is_set {
                 flags |= flag;
@@ -351,6 +357,7 @@ impl Header {
             derived: flags & DERIVED != 0,
             fast_forward: flags & FAST_FORWARD != 0,
             more: flags & MORE != 0,
+            after_recovery: flags & AFTER_RECOVERY != 0,
             unsynced: u16::from_le_bytes(bytes.array_at(at::UNSYNCED)),
         };
 
@@ -382,7 +389,8 @@ impl Header {
             Ok(None) => return Ok(()),
             Ok(Some(_)) => (),
         }
-        let unknown_flags = bytes[at::FLAGS] & !(DERIVED | MORE | FORMS | ENCRYPTED | FAST_FORWARD);
+        let known_flags = DERIVED | MORE | FORMS | ENCRYPTED | FAST_FORWARD | AFTER_RECOVERY;
+        let unknown_flags = bytes[at::FLAGS] & !known_flags;
         if unknown_flags != 0 {
             return Err(Defect::Newer("an entry with flags", unknown_flags));
         }

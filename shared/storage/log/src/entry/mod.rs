@@ -36,7 +36,7 @@ pub use kind::EntryKind;
 pub use layout::Defect;
 pub(crate) use layout::MAGIC;
 use layout::{CHECKSUM, Part};
-pub use notes::{BranchNote, TagNote, TransactionNote};
+pub use notes::{BranchNote, ReusedIds, TagNote, TransactionNote};
 pub(crate) use write::BodyWriter;
 
 /// Returns the unverified length of the entry whose header starts at `bytes`.

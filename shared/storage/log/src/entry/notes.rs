@@ -1,14 +1,22 @@
 //! Encodes notes: the metadata that is specific to each kind of entry.
 
+use std::collections::BTreeMap;
+
 use maniac_base::{BranchId, Version};
 
 /// The byte that stands for [`TransactionNote::is_resync`].
 const RESYNC: u8 = 1;
 /// The first byte of a note that has [`TransactionNote::restored`].
 const RESTORED: u8 = 2;
+/// The first byte of a note that has [`TransactionNote::reused_ids`].
+const REUSED_IDS: u8 = 3;
+
+/// For some tables, the rowid from which on a transaction has deleted all rows that it began with.
+/// Where its net changes show an update of such a row, a new row has taken the id.
+pub type ReusedIds = BTreeMap<String, i64>;
 
 /// The note of a `Transaction` entry. Absent fields take no space.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TransactionNote {
     /// The source branch (u32) and its version (u64), if the transaction is a merge.
     pub merged: Option<(BranchId, Version)>,
@@ -18,6 +26,8 @@ pub struct TransactionNote {
     /// The earlier version (u64) of the same branch from which an undo or a reset takes the rows
     /// that it writes. It is stored after the byte 2, and excludes `merged` and `is_resync`.
     pub restored: Option<Version>,
+    /// It is stored after the byte 3, and excludes `merged`, `is_resync` and `restored`.
+    pub reused_ids: ReusedIds,
     /// The version (u64) of the checkpoint that holds the pages of a bulk transaction. It excludes
     /// `identity`.
     pub checkpoint: Option<Version>,
@@ -43,6 +53,10 @@ impl TransactionNote {
             out.push(RESTORED);
             out.extend(version.0.to_le_bytes());
         }
+        if !self.reused_ids.is_empty() {
+            out.push(REUSED_IDS);
+            encode_reused_ids(&self.reused_ids, &mut out);
+        }
         if let Some(version) = self.checkpoint {
             out.extend(version.0.to_le_bytes());
         }
@@ -54,8 +68,15 @@ impl TransactionNote {
 
     /// Decodes a note. Returns `None` if it is malformed.
     pub fn decode(note: &[u8]) -> Option<TransactionNote> {
-        // Only a note with a restored version and that of a resync have an odd length, so the first
-        // byte distinguishes them.
+        // Only the notes of a restored version, of reused ids and of a resync have an odd length,
+        // so the first byte distinguishes them.
+        if note.len() % 2 == 1 && note[0] == REUSED_IDS {
+            let (reused_ids, rest) = decode_reused_ids(&note[1..])?;
+            return Some(TransactionNote {
+                reused_ids,
+                ..TransactionNote::decode(rest)?
+            });
+        }
         if note.len() % 2 == 1 && note[0] == RESTORED {
             let (version, rest) = note[1..].split_first_chunk()?;
             return Some(TransactionNote {
@@ -97,6 +118,34 @@ impl TransactionNote {
             ..TransactionNote::default()
         })
     }
+}
+
+/// Appends the number of tables (u32), and for each its rowid (i64), the length of its name (u32)
+/// and that name. A zero pads each name to an even length.
+fn encode_reused_ids(reused_ids: &ReusedIds, out: &mut Vec<u8>) {
+    out.extend((reused_ids.len() as u32).to_le_bytes());
+    for (table, rowid) in reused_ids {
+        out.extend(rowid.to_le_bytes());
+        out.extend((table.len() as u32).to_le_bytes());
+        out.extend(table.as_bytes());
+        out.resize(out.len() + table.len() % 2, 0);
+    }
+}
+
+/// Decodes what `encode_reused_ids` has written, and returns the bytes that follow it too.
+fn decode_reused_ids(field: &[u8]) -> Option<(ReusedIds, &[u8])> {
+    let (count, mut rest) = field.split_first_chunk()?;
+    let mut reused_ids = ReusedIds::new();
+    for _ in 0..u32::from_le_bytes(*count) {
+        let (rowid, after_rowid) = rest.split_first_chunk()?;
+        let (length, after_length) = after_rowid.split_first_chunk()?;
+        let length = u32::from_le_bytes(*length) as usize;
+        let (padded, after_name) = after_length.split_at_checked(length.next_multiple_of(2))?;
+        let table = std::str::from_utf8(&padded[..length]).ok()?;
+        reused_ids.insert(table.to_owned(), i64::from_le_bytes(*rowid));
+        rest = after_name;
+    }
+    Some((reused_ids, rest))
 }
 
 /// Decodes [`TransactionNote::merged`]. Returns `None` for an empty field.
@@ -172,6 +221,19 @@ mod tests {
         for (checkpoint, identity) in [(None, None), (Some(Version(9)), None), (None, Some(7))] {
             let note = TransactionNote {
                 restored: Some(Version(2)),
+                checkpoint,
+                identity,
+                ..TransactionNote::default()
+            };
+            assert_eq!(TransactionNote::decode(&note.encode()), Some(note));
+        }
+    }
+
+    #[test]
+    fn reused_ids_are_read_back_beside_the_other_fields() {
+        for (checkpoint, identity) in [(None, None), (Some(Version(9)), None), (None, Some(7))] {
+            let note = TransactionNote {
+                reused_ids: ReusedIds::from([("users".into(), 2), ("clés".into(), -1)]),
                 checkpoint,
                 identity,
                 ..TransactionNote::default()

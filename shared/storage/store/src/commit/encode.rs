@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use maniac_base::{BranchId, PageNo, PageSource, Term, Version};
-use maniac_log::{EntryKind, Form, LogError, NewEntry, Stored, TransactionNote};
+use maniac_log::{EntryKind, Form, LogError, NewEntry, ReusedIds, Stored, TransactionNote};
 use smallvec::SmallVec;
 
 use crate::commit::request::AppendRequest;
@@ -41,6 +41,8 @@ pub struct Payload {
     pub is_resync: bool,
     /// See [`TransactionNote::restored`].
     pub restored: Option<Version>,
+    /// The rows that the transaction has replaced by new ones, as far as that is known.
+    pub reused_ids: ReusedIds,
 }
 
 /// A transaction that is ready to commit.
@@ -134,6 +136,7 @@ impl<'a> EncodedTransaction<'a> {
                     merged: self.payload.merged,
                     is_resync: self.payload.is_resync,
                     restored: self.payload.restored,
+                    reused_ids: self.payload.reused_ids.clone(),
                     checkpoint: self.checkpoint,
                     identity: None,
                 }

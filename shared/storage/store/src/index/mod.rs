@@ -29,6 +29,7 @@ use rustc_hash::FxHashMap;
 
 use crate::conflict;
 use crate::manifests::manifest::{Manifest, Pin};
+use crate::recoveries::Recoveries;
 use crate::retention::{Retention, Tag};
 use crate::size_limits::SizeLimits;
 use branch_table::BranchTable;
@@ -87,6 +88,7 @@ pub(crate) struct Index {
     pins: FxHashMap<(BranchId, Version), (Version, Root)>,
     live_bytes: u64,
     last_pack: u32,
+    recoveries: Recoveries,
     /// Bytes of its entries in the log.
     bytes: u64,
     fast_forwards: usize,
@@ -119,6 +121,7 @@ impl Index {
             pins: FxHashMap::default(),
             live_bytes: 0,
             last_pack: 0,
+            recoveries: Recoveries::default(),
             bulk_root: None,
             bytes: 0,
             fast_forwards: 0,
@@ -152,6 +155,7 @@ impl Index {
                 .collect(),
             live_bytes: manifest.live_bytes,
             last_pack: manifest.last_pack,
+            recoveries: manifest.recoveries.clone(),
             bulk_root: manifest.bulk_root,
             ..Index::new(manifest.version, 0)
         }
@@ -176,12 +180,17 @@ impl Index {
             packs: Vec::new(),
             live_bytes: self.live_bytes,
             last_pack: self.last_pack,
+            recoveries: self.recoveries.clone(),
         }
     }
 
     /// Returns true if a newer build wrote an entry that a checkpoint by this build would lose.
     pub(crate) fn has_unknown(&self) -> bool {
         self.has_unknown
+    }
+
+    pub(crate) fn recoveries(&self) -> &Recoveries {
+        &self.recoveries
     }
 
     pub(crate) fn retention(&self) -> Retention {
@@ -414,6 +423,7 @@ impl Index {
             time_ms: header.time_ms,
         });
         self.bytes += header.length;
+        self.recoveries.observe(header);
         Ok(())
     }
 

@@ -45,6 +45,7 @@ fn empty() -> Manifest {
         packs: Vec::new(),
         live_bytes: 0,
         last_pack: 0,
+        recoveries: Recoveries::default(),
     }
 }
 

@@ -15,11 +15,14 @@ use maniac_log::{Log, LogError};
 use crate::error::StoreError;
 use crate::manifests::catalog::{bytes_of, directory, put};
 use crate::manifests::{catalog, encrypted_manifest};
+use crate::recoveries::Recoveries;
 use crate::retention::{RETENTION, Retention, Tag};
 use crate::size_limits::SizeLimits;
 
-/// The format that this build writes.
-const FORMAT: u32 = 5;
+/// The newest format, which has the recoveries.
+const FORMAT: u32 = 6;
+/// The format of a manifest that has no recoveries to record.
+const FORMAT_WITHOUT_RECOVERIES: u32 = 5;
 /// The oldest format that a store of 0.1.0 may have. It lacks the size limits.
 const OLDEST_FORMAT: u32 = 2;
 /// In this format, there is always a bulk tree, and no byte announces it.
@@ -141,6 +144,7 @@ pub(crate) struct Manifest {
     pub live_bytes: u64,
     /// The highest pack number so far. Numbers are not reused, because old packs may still be open.
     pub last_pack: u32,
+    pub recoveries: Recoveries,
 }
 
 /// The page tree of a branch at a version.
@@ -344,9 +348,14 @@ impl Manifest {
     /// Encodes the header, the branches, pins, tags and pack numbers, the size limits and the bulk
     /// tree, followed by a checksum. The order of the header's fields is that of `header_at`.
     pub(crate) fn encode(&self, id: StoreId) -> Vec<u8> {
+        let format = if self.recoveries.is_empty() {
+            FORMAT_WITHOUT_RECOVERIES
+        } else {
+            FORMAT
+        };
         let mut out = Vec::new();
         out.extend_from_slice(&MAGIC);
-        out.extend_from_slice(&FORMAT.to_le_bytes());
+        out.extend_from_slice(&format.to_le_bytes());
         out.extend_from_slice(&id.0.to_be_bytes());
         out.extend_from_slice(&self.version.0.to_le_bytes());
         out.extend_from_slice(&self.time_ms.to_le_bytes());
@@ -381,6 +390,9 @@ impl Manifest {
             out.extend_from_slice(&root.address.to_bytes());
             out.extend_from_slice(&root.pages.to_le_bytes());
             out.push(root.levels);
+        }
+        if format == FORMAT {
+            self.recoveries.encode(&mut out);
         }
         out[LAST_PACK..][..4].copy_from_slice(&self.last_pack.to_le_bytes());
         with_checksum(out)
@@ -438,6 +450,11 @@ impl Manifest {
         } else {
             None
         };
+        let mut recoveries = Recoveries::default();
+        if format == FORMAT {
+            let count = take(4)?.u32_at(0) as usize;
+            recoveries = Recoveries::decode(take(count.saturating_mul(Recoveries::RECORD_BYTES))?);
+        }
         if !rest.is_empty() || branches.is_empty() {
             return Err("a manifest's parts do not add up".into());
         }
@@ -463,6 +480,7 @@ impl Manifest {
             packs,
             live_bytes: bytes.u64_at(header_at::LIVE_BYTES),
             last_pack: bytes.u32_at(LAST_PACK),
+            recoveries,
         };
         if manifest.is_consistent() {
             Ok(manifest)
@@ -717,6 +735,7 @@ mod tests {
             packs: vec![1, 2],
             live_bytes: 4096,
             last_pack: 11,
+            recoveries: Recoveries::decode(&[1; 2 * Recoveries::RECORD_BYTES]),
         }
     }
 
@@ -729,10 +748,17 @@ mod tests {
     }
 
     #[test]
-    fn formats_2_to_4_are_read() {
+    fn formats_2_to_5_are_read() {
+        let with_bulk = Manifest {
+            recoveries: Recoveries::default(),
+            ..manifest()
+        };
+        let bytes = with_bulk.encode(StoreId(9));
+        assert_eq!(Manifest::decode(&bytes, StoreId(9)), Ok(with_bulk.clone()));
+
         let limited = Manifest {
             bulk_root: None,
-            ..manifest()
+            ..with_bulk.clone()
         };
         let basic = Manifest {
             size_limits: SizeLimits::default(),
@@ -741,10 +767,10 @@ mod tests {
         for (format, manifest, omitted) in [
             (2, basic, SizeLimits::BYTES),
             (3, limited, 0),
-            (4, manifest(), 0),
+            (4, with_bulk, 0),
         ] {
             let mut bytes = manifest.encode(StoreId(9));
-            assert_eq!(bytes.u32_at(4), FORMAT);
+            assert_eq!(bytes.u32_at(4), FORMAT_WITHOUT_RECOVERIES);
             bytes[4] = format;
             bytes[HAS_BULK_ROOT] = 0;
             bytes.truncate(bytes.len() - 8 - omitted);

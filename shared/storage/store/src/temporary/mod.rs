@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 
 use maniac_base::{BranchId, Version};
 use maniac_disk::os::ProcessLocal;
+use maniac_log::ReusedIds;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
 use crate::epoch_set::SnapshotHolder;
@@ -42,6 +43,8 @@ pub struct TemporaryBranch {
 struct Live {
     /// The base with all commits.
     head: Draft,
+    /// What its commits have deleted since the base. `head` shows only their net effect.
+    reused_ids: ReusedIds,
     commits: u64,
     has_writer: bool,
     /// The pages of each view. The end of the branch takes them, so that its files are closed.
@@ -66,7 +69,7 @@ impl TemporaryBranch {
         let erasure = ErasureMarker::read(store.log())?;
         store.epochs().switch_if_outdated()?;
         let base = store.snapshot(parent, version)?;
-        TemporaryBranch::register(Draft::new(&base), erasure)
+        TemporaryBranch::register(Draft::new(&base), ReusedIds::new(), erasure)
     }
 
     /// Creates another temporary branch with this one's commits. It may outlive this one.
@@ -75,17 +78,25 @@ impl TemporaryBranch {
     /// `TemporaryBranchEnded`.
     pub fn fork(&self) -> Result<TemporaryOwner, StoreError> {
         self.check()?;
-        let head = self.live()?.head.fork();
-        TemporaryBranch::register(head, self.erasure.clone())
+        let live = self.live()?;
+        let head = live.head.fork();
+        let reused_ids = live.reused_ids.clone();
+        drop(live);
+        TemporaryBranch::register(head, reused_ids, self.erasure.clone())
     }
 
-    fn register(head: Draft, erasure: ErasureMarker) -> Result<TemporaryOwner, StoreError> {
+    fn register(
+        head: Draft,
+        reused_ids: ReusedIds,
+        erasure: ErasureMarker,
+    ) -> Result<TemporaryOwner, StoreError> {
         let store = head.base().store().clone();
         // A random name cannot mean another branch in another process, or after a restart.
         let random = store.disk().random();
         let random = random.map_err(StoreError::io(store.path(), "name a branch of"))?;
         let live = Live {
             head,
+            reused_ids,
             commits: 0,
             has_writer: false,
             views: Vec::new(),

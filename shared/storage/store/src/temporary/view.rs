@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use maniac_log::ReusedIds;
 use parking_lot::Mutex;
 
 use super::TemporaryBranch;
@@ -102,6 +103,14 @@ impl TemporaryView {
         Ok(work(&mut head))
     }
 
+    /// Returns what the branch's commits have deleted since its base.
+    ///
+    /// # Errors
+    /// `TemporaryBranchEnded`.
+    pub fn reused_ids(&self) -> Result<ReusedIds, StoreError> {
+        Ok(self.branch.live()?.reused_ids.clone())
+    }
+
     /// Writes the page at byte `offset`.
     ///
     /// # Errors
@@ -123,14 +132,22 @@ impl TemporaryView {
     }
 
     /// Makes the writer's pages the head of the branch. The transaction stays the writer.
+    /// `deletions` gets the pages before and after the transaction, and returns what it has deleted.
     ///
     /// # Errors
     /// `TemporaryBranchEnded`.
-    pub fn commit(&mut self) -> Result<(), StoreError> {
+    pub fn commit(
+        &mut self,
+        deletions: impl FnOnce(&Draft, &Draft) -> ReusedIds,
+    ) -> Result<(), StoreError> {
         let mut live = self.branch.live()?;
         if self.is_writer
             && let Some(pages) = &*self.pages.lock()
         {
+            for (table, rowid) in deletions(&live.head, pages) {
+                let lowest = live.reused_ids.entry(table).or_insert(rowid);
+                *lowest = rowid.min(*lowest);
+            }
             live.head = pages.clone();
             live.commits += 1;
             self.commits = live.commits;
