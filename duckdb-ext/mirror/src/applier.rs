@@ -11,8 +11,8 @@ use maniac_model::source::{Commit, Source};
 use maniac_sink::state::StoredOptions;
 use maniac_sink::tiered::TieredSink;
 use maniac_sink::{
-    Batch, Connection, Continuity, Drift, DuckLakeSink, MaintenanceSettings, Sink, downcast,
-    downcast_mut, repeat_aborted, state, upgrade,
+    Batch, Connection, Continuity, Drift, DuckLakeSink, MaintenanceSettings, Sink, repeat_aborted,
+    state, upgrade,
 };
 use maniac_views::{MaterializedView, Refresh, Refreshes};
 
@@ -55,7 +55,7 @@ pub(crate) struct Revision(u64);
 /// mirror in a lake, callers hold [`Mirror::lake_lock`](crate::Mirror::lake_lock) while they write.
 pub struct Applier {
     source: Arc<dyn Source>,
-    sink: Box<dyn Sink>,
+    sink: Sink,
     options: StoredOptions,
     state: MirrorState,
     in_doubt: InDoubt,
@@ -73,7 +73,7 @@ pub struct Applier {
 }
 
 impl Applier {
-    pub(crate) fn new(sink: Box<dyn Sink>, options: StoredOptions) -> Applier {
+    pub(crate) fn new(sink: Sink, options: StoredOptions) -> Applier {
         Applier {
             source: sink.connection().source.clone(),
             sink,
@@ -104,7 +104,7 @@ impl Applier {
         // tables.
         self.connection().locators.clear();
         self.connection().session.forget_plans();
-        match downcast_mut::<DuckLakeSink>(&mut *self.sink) {
+        match self.sink.as_lake_mut() {
             Some(lake) => lake.reset(),
             None => Ok(()),
         }
@@ -143,18 +143,18 @@ impl Applier {
         &*self.source
     }
 
-    pub(crate) fn sink(&self) -> &dyn Sink {
-        &*self.sink
+    pub(crate) fn sink(&self) -> &Sink {
+        &self.sink
     }
 
     /// Returns the sink if it writes to a lake.
     pub(crate) fn lake(&self) -> Option<&DuckLakeSink> {
-        downcast(&*self.sink)
+        self.sink.as_lake()
     }
 
     /// Returns the sink if it is the hot tier of a tiered mirror.
     pub(crate) fn hot_tier(&self) -> Option<&TieredSink> {
-        downcast(&*self.sink)
+        self.sink.as_hot_tier()
     }
 
     pub(crate) fn connection(&self) -> &Connection {
@@ -191,7 +191,7 @@ impl Applier {
         } = self;
         Context {
             source: &**source,
-            sink: &mut **sink,
+            sink,
             options,
             state,
             rejects,
@@ -248,7 +248,7 @@ impl Applier {
         let mut working = working.expect("the transaction has been attempted");
 
         // Even a commit that has reported an error may have changed what the lake must store.
-        if let Some(tier) = downcast::<TieredSink>(&*sink)
+        if let Some(tier) = sink.as_hot_tier()
             && !working.mapper.is_unchanged_since(&state.mapper)
         {
             tier.link().record_definition_change();
@@ -544,7 +544,7 @@ impl Applier {
     fn prepare(&mut self, commits: &[Commit], changed: &[ChangedTable]) -> Result<()> {
         self.connection().locators.begin_batch(self.state.version);
         // Freeing dead rows and building indexes for views must happen between transactions.
-        self.state.views.maintain_tables(&mut *self.sink);
+        self.state.views.maintain_tables(&mut self.sink);
 
         // Counts the changes of other tables for which a view looks up a row of `table` by its key.
         let MirrorState { tables, views, .. } = &self.state;
@@ -669,7 +669,7 @@ impl Applier {
             Err(error) => tracing::warn!(kind = ?error.kind(), "cannot read the rejects"),
         }
         self.source_views.refresh(
-            &mut *self.sink,
+            &mut self.sink,
             &self.state,
             &self.rejects,
             &self.options.selection,
@@ -711,7 +711,7 @@ impl Applier {
         // the next refreshes.
         self.state.views.restart(Backoff::take_due);
         self.recompute_stale_views(ViewPlans::Keep)?;
-        self.state.views.maintain_tables(&mut *self.sink);
+        self.state.views.maintain_tables(&mut self.sink);
         self.refreshes.start_due(
             &mut self.state.views,
             self.sink.connection(),

@@ -163,10 +163,7 @@ impl CopyCosts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::capabilities;
-
-    const NATIVE: Costs = capabilities::NATIVE.costs;
-    const LAKE: Costs = capabilities::LAKE.costs;
+    use crate::costs::{LAKE, NATIVE};
 
     /// Returns whether a change of `rows` rows is applied by copying the table, given the table's
     /// sizes before and after it.

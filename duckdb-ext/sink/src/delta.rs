@@ -129,7 +129,7 @@ pub(crate) fn add_keys(
     );
     // `run_recurring` caches the plan. That is impossible in a lake, and unsafe for a join, whose
     // plan depends on the statistics of the moment.
-    if target.capabilities().stores_files || has_join {
+    if target.is_lake() || has_join {
         session.run(&insert)?;
     } else {
         session.run_recurring(&insert)?;

@@ -1,6 +1,5 @@
-//! Defines [`Sink`], the interface between an applier and the storage of its mirror.
+//! Defines [`SinkOperations`], the interface between an applier and the storage of its mirror.
 
-use std::any::Any;
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -15,9 +14,9 @@ use maniac_model::sql::{Name, Sql};
 use crate::netting::NetTable;
 use crate::state::VersionChange;
 use crate::upsert::Outcome;
-use crate::{Connection, Target, TransactionEnd};
+use crate::{Connection, TransactionEnd};
 
-/// The storage of one mirror's tables, which one thread uses at a time.
+/// What every [`Sink`](crate::Sink) does.
 ///
 /// A sink reports facts, carries out the steps of a plan in one transaction, and maintains itself
 /// between transactions. It decides nothing about the plan. Table names are those in the mirror.
@@ -26,7 +25,7 @@ use crate::{Connection, Target, TransactionEnd};
 /// A method fails if DuckDB rejects a statement, or if the source cannot be read. Inside a
 /// transaction, the caller must then roll back.
 #[allow(clippy::missing_errors_doc, reason = "all methods fail alike")]
-pub trait Sink: Any + Send {
+pub trait SinkOperations: Send {
     /// Returns the connection on which the sink writes.
     fn connection(&self) -> &Connection;
     /// Returns the connection's session, so that it can be replaced between transactions.
@@ -58,32 +57,6 @@ pub trait Sink: Any + Send {
     fn prepare(&mut self, batch: &Batch<'_>) -> Result<()>;
     /// Does optional work while the mirror is idle, until `is_cancelled` returns true.
     fn maintain(&mut self, tables: &Tables, is_cancelled: &(dyn Fn() -> bool + Sync));
-}
-
-impl dyn Sink {
-    /// Returns the connection's DuckDB session.
-    pub fn session(&self) -> &Lease {
-        &self.connection().session
-    }
-
-    /// Returns the database and schema of the mirror.
-    pub fn target(&self) -> &Target {
-        &self.connection().target
-    }
-
-    /// Runs `work` in a transaction, which commits if it succeeds, and rolls back otherwise.
-    ///
-    /// # Errors
-    /// Returns the error of `work` or of the sink. A commit that fails may have taken effect.
-    pub fn in_transaction<T>(
-        &mut self,
-        work: impl FnOnce(&mut dyn Sink) -> Result<T>,
-    ) -> Result<T> {
-        self.begin()?;
-        let outcome = work(self);
-        self.end(TransactionEnd::after(&outcome))?;
-        outcome
-    }
 }
 
 /// The way in which a sink stores a table.

@@ -1,8 +1,7 @@
 //! Writes a mirror's tables to a DuckDB database, a DuckLake, or both.
 //!
-//! An applier calls [`open()`] and then uses the [`Sink`] trait. A feature that only one kind of
-//! sink has reaches it through [`downcast`] or [`sharing`]. docs/design/plans.md#add-a-sink lists
-//! the steps for a new kind.
+//! An applier calls [`Sink::open`], and then uses the [`SinkOperations`]. A feature that only one
+//! kind of sink has matches on the [`Sink`].
 //!
 //! A [`Target`] names the database and the schema, and a [`Connection`] is the session that writes
 //! to them. [`netting`] reduces a batch to the changes that a sink writes. Reading the source and
@@ -23,8 +22,7 @@
 //! # Modules
 //!
 //! ```text
-//!   interface              the trait that every sink implements
-//!   capabilities           the properties of each kind of target
+//!   sink, interface        the three sinks, and the trait that each implements
 //!   native/                tables in a DuckDB database
 //!   ducklake/              tables in a DuckLake
 //!   tiered/                native tables for hot rows, on top of a lake
@@ -36,7 +34,7 @@
 //!   continuity, lake_files prove that a lake still has the mirror's commits and files
 //!   lake_snapshots         reads a lake's snapshots and their labels
 //!   netting                reduces a batch to one change per key
-//!   copy_cost              chooses between applying changes and reloading a table
+//!   copy_cost, costs       chooses between applying changes and reloading a table
 //!   upsert                 turns net changes into statements, using key_filter and rows_job
 //!   locator/               finds rows by keys that are not a single integer
 //!   staged_history         changes a few rows of a lake's history table, without reading the rest
@@ -51,11 +49,11 @@
 
 #![warn(missing_docs)]
 
-mod capabilities;
 mod catalog_location;
 mod connection;
 mod continuity;
 pub mod copy_cost;
+mod costs;
 pub mod delta;
 mod ducklake;
 mod error_view;
@@ -68,13 +66,13 @@ mod locator;
 mod maintenance;
 mod native;
 pub mod netting;
-mod open;
 mod owner;
 mod plain_keys;
 mod prepare;
 mod ranges;
 pub mod repairs;
 mod rows_job;
+mod sink;
 mod staged_history;
 pub mod state;
 mod target;
@@ -83,16 +81,16 @@ pub mod upsert;
 mod wal;
 mod workarounds;
 
-pub use capabilities::{Capabilities, Costs};
 pub use catalog_location::{CatalogLocation, top_level_schemas};
 pub use connection::{Connection, TransactionEnd, repeat_aborted};
 pub use continuity::{Continuity, Discontinuity};
+pub use costs::Costs;
 pub use ducklake::{
     AUTHOR, CatalogFiles, DuckLakeSink, FilePins, erasure, reuse, snapshot_at_version,
     starvation_advice, upgrade,
 };
 pub use forking::{Fork, Sharing};
-pub use interface::{Batch, Changes, Drift, OldRows, Operation, Sink, Storage};
+pub use interface::{Batch, Changes, Drift, OldRows, Operation, SinkOperations, Storage};
 pub use key_filter::{KEY_FILTER, KeyFilter};
 pub use lake_files::{DEFINITION_TABLES, LakeFiles, MissingFiles};
 pub use lake_snapshots::{history, own_snapshot_filter};
@@ -100,12 +98,12 @@ pub use locator::{Locators, ROW_FILTER};
 pub use maintenance::{
     MaintenanceChange, MaintenanceRequest, MaintenanceSettings, MaintenanceStep, StepReport,
 };
-pub use native::indexes;
-pub use open::{downcast, downcast_mut, open, sharing};
+pub use native::{NativeSink, indexes};
 pub use owner::{Owner, is_alive, new_owner};
 pub use prepare::prepare_target;
 pub use ranges::Ranges;
 pub use rows_job::RowsJob;
+pub use sink::Sink;
 pub use staged_history::{HistoryLayout, StagedHistory};
 pub use target::{DATABASE_TYPES, Lake, Target};
 pub use tiered::PROBE;

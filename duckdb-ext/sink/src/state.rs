@@ -126,7 +126,7 @@ impl StoredOptions {
     fn attachment_literal(&self, connection: &Connection) -> Result<Sql> {
         let mut attachment = self.attachment.clone();
         attachment.cluster = connection.branch.cluster;
-        if connection.target.capabilities().is_shared {
+        if connection.target.is_lake() {
             // Every reader of the lake sees this row, and none needs to know where the key is, so
             // its path is not stored.
             attachment.options.mirror.keyfile = None;
@@ -156,7 +156,7 @@ pub struct VersionChange {
 /// Fails if a catalog or the state row cannot be read.
 pub fn find(session: &Session, target: &Target) -> Result<(bool, Option<StateRow>)> {
     // Try a direct lookup first, which is much cheaper than listing the tables of all mirrors.
-    if !target.capabilities().is_shared && target.columns(session, STATE_TABLE).is_some() {
+    if !target.is_lake() && target.columns(session, STATE_TABLE).is_some() {
         return Ok((true, Some(read(session, target)?)));
     }
     if session.count(&target.listing("schemas"))? == 0 {
@@ -177,7 +177,7 @@ pub fn find(session: &Session, target: &Target) -> Result<(bool, Option<StateRow
 /// # Errors
 /// Fails if a lake's catalog cannot be read, which says nothing about the table.
 pub fn has_table(session: &Session, target: &Target, table: &str) -> Result<bool> {
-    if !target.capabilities().is_shared {
+    if !target.is_lake() {
         return Ok(target.columns(session, table).is_some());
     }
     let is_found = || target.columns(session, table).is_some();
@@ -676,7 +676,7 @@ pub fn release(
     let committed = kept_or_committed(connection, version);
     let table = target.table(STATE_TABLE);
     let is_own = sql!("owner = {}", literal(&owner.token()));
-    if target.capabilities().is_shared {
+    if target.is_lake() {
         session.run(&sql!(
             "UPDATE {table} SET owner = '', version = {version}, committed = {committed} WHERE {is_own}"
         ))?;

@@ -5,8 +5,8 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::capabilities::{self, Capabilities};
 use crate::catalog_location::{CatalogLocation, top_level_schemas};
+use crate::costs::{self, Costs};
 use maniac_duckdb_host::sessions::Sessions;
 use maniac_duckdb_host::{Fault, Release, Row, Session};
 use maniac_model::error::{Error, Result};
@@ -51,7 +51,7 @@ impl PartialEq for Target {
 /// The types in `duckdb_databases()` that can hold a mirror, as a list of SQL literals.
 pub const DATABASE_TYPES: &str = "'duckdb', 'ducklake'";
 
-/// Selects a target's sink and its capabilities.
+/// Selects a target's sink.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum TargetKind {
     Native,
@@ -237,21 +237,26 @@ impl Target {
         }
     }
 
-    /// Returns the same schema with the capabilities of another target. It serves to find out
+    /// Returns the same schema with the restrictions of another target. It serves to find out
     /// whether the schema's definitions would work there.
-    pub fn with_capabilities_of(&self, other: &Target) -> Target {
+    pub fn with_kind_of(&self, other: &Target) -> Target {
         Target {
             kind: other.kind,
             ..self.clone()
         }
     }
 
-    /// Returns the properties of this kind of target.
-    pub fn capabilities(&self) -> &'static Capabilities {
-        match self.kind {
-            TargetKind::Native => &capabilities::NATIVE,
-            TargetKind::HotTier => &capabilities::HOT_TIER,
-            TargetKind::Lake => &capabilities::LAKE,
+    /// Returns the option of `maniac_attach` that names the target's database.
+    pub fn option(&self) -> &'static str {
+        if self.is_lake() { "lake" } else { "database" }
+    }
+
+    /// Returns the estimated costs of applying changes and of reloading a table.
+    pub fn costs(&self) -> &'static Costs {
+        if self.is_lake() {
+            &costs::LAKE
+        } else {
+            &costs::NATIVE
         }
     }
 
@@ -260,12 +265,28 @@ impl Target {
         !self.is_lake() || !Fault::RenameLosesAlterations.is_present()
     }
 
-    pub(crate) fn kind(&self) -> TargetKind {
-        self.kind
+    /// Returns true if the tables are in a DuckLake.
+    ///
+    /// Other processes can read and change a lake at any time, and can follow a table's changes.
+    /// Each statement opens files. Its tables have partitions and a sort order, but no indexes.
+    pub fn is_lake(&self) -> bool {
+        self.kind == TargetKind::Lake
     }
 
-    pub(crate) fn is_lake(&self) -> bool {
-        self.kind == TargetKind::Lake
+    /// Returns true if the tables are DuckDB's own, also in a hot tier.
+    pub fn is_native(&self) -> bool {
+        !self.is_lake()
+    }
+
+    /// Returns true for native tables above a lake tier, which has all of their rows too.
+    pub fn is_hot_tier(&self) -> bool {
+        self.kind == TargetKind::HotTier
+    }
+
+    /// Returns true if the rows are written to Parquet files, here or in the lake tier. That
+    /// restricts the columns' types, and allows partitions instead of indexes.
+    pub fn ends_in_parquet(&self) -> bool {
+        self.kind != TargetKind::Native
     }
 
     /// Returns the lake, if the target is in one.
@@ -275,8 +296,7 @@ impl Target {
 
     /// Returns the lock with which the mirrors of this database take turns, if they must.
     pub fn lock(&self, sessions: &Sessions) -> Option<Arc<Mutex<()>>> {
-        let is_shared = self.capabilities().is_shared;
-        is_shared.then(|| sessions.lake(&self.catalog))
+        self.is_lake().then(|| sessions.lake(&self.catalog))
     }
 
     /// Returns true for a lake whose catalog is in PostgreSQL.
@@ -303,12 +323,12 @@ impl Target {
 
     /// Returns true if columns can be HUGEINT. Parquet files would store them as DOUBLE.
     pub fn has_hugeint(&self) -> bool {
-        !self.capabilities().ends_in_parquet
+        !self.ends_in_parquet()
     }
 
     /// Returns the reason why a column cannot have this type, or `None` if it can.
     pub fn unsupported_type(&self, data_type: &str) -> Option<&'static str> {
-        if !self.capabilities().ends_in_parquet {
+        if !self.ends_in_parquet() {
             return None;
         }
         Target::unsupported_in_lake(data_type)
@@ -545,7 +565,7 @@ impl Target {
     /// # Errors
     /// Fails if DuckDB rejects a statement.
     pub fn change(&self, session: &Session, sql: &Sql) -> Result<u64> {
-        if self.capabilities().stores_files {
+        if self.is_lake() {
             session.run_on_files(sql)
         } else {
             session.run(sql)

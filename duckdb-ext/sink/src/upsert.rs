@@ -124,7 +124,7 @@ impl Search {
 
         let numbers = keys.iter().filter_map(|key| key.first()?.as_integer());
         // Try the cheaper form first. Each is `None` for the keys that it cannot express.
-        let prefers_filter = if target.capabilities().stores_files {
+        let prefers_filter = if target.is_lake() {
             keys.len() > LISTED_KEYS || KeyFilter::pays_in_lake(numbers)
         } else {
             self == Search::Scan && keys.len() > 1
@@ -239,10 +239,7 @@ pub(crate) fn append<'r>(
     };
     // A few rows of a native table are inserted by a statement with a cached plan, which reads them
     // from memory while `_handle` lives. All others go through DuckDB's appender.
-    if !target.capabilities().stores_files
-        && rows.len() * types.len() <= FEW_VALUES
-        && bytes() <= FEW_BYTES
-    {
+    if !target.is_lake() && rows.len() * types.len() <= FEW_VALUES && bytes() <= FEW_BYTES {
         let (_handle, from) =
             register_rows(session, table.clone(), rows.into_iter().cloned().collect())?;
         session.run_recurring(&sql!(
@@ -376,9 +373,7 @@ pub fn drifted_tables(
             .map(|(name, data_type)| (name.as_str(), data_type.as_str()));
         has_columns(table, actual)
     };
-    if !target.capabilities().stores_files
-        && tables.len() <= MAX_DESCRIBED_TABLES
-        && tables.iter().all(is_described)
+    if !target.is_lake() && tables.len() <= MAX_DESCRIBED_TABLES && tables.iter().all(is_described)
     {
         return Ok(HashSet::new());
     }

@@ -159,10 +159,5 @@ fn may_run_elsewhere(mirror: &StoredMirror, state: &StateRow) -> bool {
     };
     // A new owner token serves only to learn this machine's name.
     let may_be_alive = maniac_sink::is_alive(&owner) || owner.host != new_owner().host;
-    may_be_alive
-        && mirror
-            .database
-            .schema(&mirror.name)
-            .capabilities()
-            .is_shared
+    may_be_alive && mirror.database.schema(&mirror.name).is_lake()
 }

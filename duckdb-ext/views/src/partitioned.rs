@@ -26,7 +26,7 @@ pub(crate) fn partitioned(
     prefix: &str,
 ) -> PlanResult<ViewPlan> {
     let refusal = |reason: &str| PlanError::fatal(format!("partition_by: {reason}"));
-    if !planner.target.capabilities().ends_in_parquet {
+    if !planner.target.ends_in_parquet() {
         return Err(refusal(
             "only tables in a lake have partitions: attach the mirror with lake := '...'",
         ));

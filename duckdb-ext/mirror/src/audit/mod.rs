@@ -111,7 +111,7 @@ impl Audit {
         }
         costs.sort_by_key(|(cost, _)| *cost);
         // Skip the views of a hot tier, because their queries would read the whole lake.
-        let is_hot_tier = target.capabilities().is_cache;
+        let is_hot_tier = target.is_hot_tier();
         for view in applier.materialized_views() {
             if !is_hot_tier && is_suspect(&view.name) {
                 costs.push((u64::MAX, Subject::View(view.name)));

@@ -12,8 +12,8 @@ use maniac_model::schema::{Mappings, OnMismatch};
 use maniac_model::sql::sql;
 use maniac_sink::state::{StateRow, StoredOptions};
 use maniac_sink::{
-    Connection, Continuity, Discontinuity, DuckLakeSink, Locators, MaintenanceChange,
-    MaintenanceSettings, Target, downcast_mut, new_owner, prepare_target, state,
+    Connection, Continuity, Discontinuity, Locators, MaintenanceChange, MaintenanceSettings,
+    Target, new_owner, prepare_target, state,
 };
 use parking_lot::Mutex;
 
@@ -161,7 +161,7 @@ pub fn attach(
         continuity: continuity.map(Mutex::new),
     };
     let lake = mirror.lake_lock.as_deref().map(Mutex::lock);
-    let sink = maniac_sink::open(
+    let sink = maniac_sink::Sink::open(
         connection,
         mirror.settings().wants_low_lag(),
         options.link.clone(),
@@ -530,7 +530,7 @@ impl Bootstrap<'_> {
         // Only a lake creates the schema here, in a transaction of its own. Otherwise the load
         // does.
         let mut has_created_schema = false;
-        if !schema_exists && let Some(lake) = downcast_mut::<DuckLakeSink>(cx.sink) {
+        if !schema_exists && let Some(lake) = cx.sink.as_lake_mut() {
             let _lake = self.lake_lock.map(Mutex::lock);
             lake.create_schema()?;
             has_created_schema = true;
@@ -649,7 +649,7 @@ impl InitialLoad<'_> {
         progress: LoadObserver,
     ) -> Result<Vec<LoadedTable>> {
         // The load deletes nothing, so DuckLake may safely retry its commit after a conflict.
-        if let Some(lake) = downcast_mut::<DuckLakeSink>(cx.sink) {
+        if let Some(lake) = cx.sink.as_lake_mut() {
             lake.mark_insert_only();
         }
         let at = match self.at {

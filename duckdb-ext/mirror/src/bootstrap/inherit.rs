@@ -145,11 +145,7 @@ pub(crate) fn recorded_mapper(
 }
 
 /// Gives a mirror inherited views, which are still to be computed.
-pub(crate) fn views(
-    sink: &dyn Sink,
-    state: &mut MirrorState,
-    views: &ViewDefinitions,
-) -> Result<()> {
+pub(crate) fn views(sink: &Sink, state: &mut MirrorState, views: &ViewDefinitions) -> Result<()> {
     // The views are planned with DuckDB's functions, whose listing reads all catalogs and so must
     // pause the mirrors.
     if !views.is_empty() {

@@ -13,7 +13,7 @@ use maniac_model::schema::{
 use maniac_model::source::{Commit, Identity, Row};
 use maniac_sink::netting::{Net, Nets};
 use maniac_sink::upsert::Outcome;
-use maniac_sink::{Changes, Fork, OldRows, Operation, Sink, delta, repairs, sharing, state};
+use maniac_sink::{Changes, Fork, OldRows, Operation, Sink, delta, repairs, state};
 use maniac_views::MaterializedViews;
 
 use crate::applier::Applier;
@@ -80,7 +80,7 @@ pub fn fork(applier: &mut Applier, reader: &str, selection: &Selection) -> Resul
         state::write_version(cx.sink.connection(), cx.state.version)?;
         let mut forks = Vec::new();
         for table in &tables {
-            let fork = sharing(cx.sink)?.fork(table, reader, &guard)?;
+            let fork = cx.sink.sharing()?.fork(table, reader, &guard)?;
             forks.push((table.clone(), fork));
         }
         cx.set_commit_message(&format!("forked for {reader}"))?;
@@ -201,7 +201,7 @@ impl Overlay {
     /// Creates a table as an overlay. Returns `None` if the base mirror has no compatible table.
     fn create_table(
         &self,
-        sink: &mut dyn Sink,
+        sink: &mut Sink,
         tables: &mut Tables,
         rejects: &mut Rejects,
         index: usize,
@@ -258,7 +258,7 @@ impl Overlay {
         let table = tables.table(index);
         table.columns = base.columns.clone();
         table.projection = base.projection.clone();
-        sharing(sink)?.create_overlay(fork, table)?;
+        sink.sharing()?.create_overlay(fork, table)?;
         let mapped = transform(
             sink.connection(),
             table,

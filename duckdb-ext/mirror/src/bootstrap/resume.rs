@@ -15,8 +15,7 @@ use maniac_model::sql::{Name, literal};
 use maniac_sink::state::{self, StateRow};
 use maniac_sink::upgrade::{applied_time, applied_version, fence_tables};
 use maniac_sink::{
-    Connection, Drift, DuckLakeSink, MaintenanceChange, Operation, Owner, Target, downcast_mut,
-    indexes, is_alive, upsert,
+    Connection, Drift, MaintenanceChange, Operation, Owner, Target, indexes, is_alive, upsert,
 };
 use maniac_views::Functions;
 
@@ -85,8 +84,7 @@ pub(crate) fn resume(
         return reload::start_over(applier, common, ReloadReason::Resync, progress);
     }
     // Another process may have advanced the mirror until it was fenced, so read again.
-    let capabilities = applier.sink().target().capabilities();
-    if capabilities.is_shared || capabilities.is_cache {
+    if applier.sink().target().ends_in_parquet() {
         match applier.reread_state() {
             // The snapshots that recorded the applied version are gone, so only a reload gives a
             // known state.
@@ -130,7 +128,7 @@ pub(crate) fn resume(
         sources => validate_tables(applier, &sources?, drift, progress)?,
     }
     let cx = applier.context();
-    if let Some(lake) = downcast_mut::<DuckLakeSink>(cx.sink) {
+    if let Some(lake) = cx.sink.as_lake_mut() {
         lake.restore_layouts(&cx.state.tables, version)?;
     }
 
@@ -315,7 +313,7 @@ fn drop_untrusted_indexes(applier: &Applier) -> Result<Vec<String>> {
             .mappings()
             .iter()
             .any(|(_, mapping)| !mapping.indexes.is_empty());
-    if may_have_any && applier.sink().target().capabilities().has_indexes {
+    if may_have_any && applier.sink().target().is_native() {
         indexes::drop_untrusted(applier.connection(), &views)
     } else {
         Ok(Vec::new())

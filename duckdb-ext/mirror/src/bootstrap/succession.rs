@@ -75,7 +75,7 @@ impl Succession {
             .filter(|schema| !schema.is_in(&newest.target))
         {
             let is_hot_tier = hot.is_some_and(|hot| schema.is_in(hot));
-            let is_cache = !schema.target.capabilities().is_shared
+            let is_cache = !schema.target.is_lake()
                 && (is_hot_tier || (newest.is_lake_tier && schema.attachment.may_be_tier()));
             if is_cache || schema.generation() < newest.generation() {
                 check_not_diverged(schema, newest)?;
@@ -101,8 +101,7 @@ impl Succession {
         let was_tier = schemas
             .iter()
             .any(|schema| schema.is_in(target) && schema.is_lake_tier);
-        let leaves_hot_tier =
-            !is_new && was_tier && !newest.target.capabilities().is_shared && !is_target(newest);
+        let leaves_hot_tier = !is_new && was_tier && !newest.target.is_lake() && !is_target(newest);
         Ok(Succession {
             predecessor: is_new.then(|| newest.clone()),
             former_hot_tier: leaves_hot_tier.then(|| newest.target.clone()),

@@ -60,7 +60,7 @@ pub(crate) fn check(
             .lineage
             .check_renames(&old.definition.mappings, given)?;
     }
-    if mirror.target.capabilities().stores_files && !old.is_in(&mirror.target) {
+    if mirror.target.is_lake() && !old.is_in(&mirror.target) {
         session
             .with_lakes_paused(|session| check_histories(session, options, old))
             .map_err(refusal)?;
@@ -224,7 +224,7 @@ fn check_views(
         Ok(session.with_lakes_paused(|_| views.unplannable(&connection, tables)))
     };
     let stopped = unplannable_in(home_of(old))?;
-    let restricted = old.target.with_capabilities_of(new);
+    let restricted = old.target.with_kind_of(new);
     for (name, reason) in unplannable_in(restricted)? {
         if stopped.iter().all(|(other, _)| *other != name) {
             return Err(Error::input(format!("view {name}: {reason}")));

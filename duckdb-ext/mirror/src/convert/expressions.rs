@@ -225,7 +225,7 @@ pub(crate) fn bind(session: &Session, target: &Target, table: &mut MirrorTable) 
             MappingError::new(format!("computed.{}", column.name), why),
         ));
     }
-    if !target.capabilities().ends_in_parquet && !projection.layout.partitions.is_empty() {
+    if !target.ends_in_parquet() && !projection.layout.partitions.is_empty() {
         let message =
             "only tables in a lake have partitions: use sort_by, which also lets queries skip rows";
         return Err(table_error(
@@ -233,7 +233,7 @@ pub(crate) fn bind(session: &Session, target: &Target, table: &mut MirrorTable) 
             MappingError::new("partition_by", message),
         ));
     }
-    if target.capabilities().ends_in_parquet && !projection.layout.indexes.is_empty() {
+    if target.ends_in_parquet() && !projection.layout.indexes.is_empty() {
         let message =
             "a lake has no indexes, so neither has a tiered mirror: use sort_by or partition_by";
         return Err(table_error(

@@ -134,8 +134,7 @@ impl Predecessor {
     /// They may also have a change that ended before the lake had stored it.
     fn is_current_cache_of(&self, lake: &Predecessor) -> bool {
         // Under another policy, the tiers would give the same commits different rows.
-        if self.target.capabilities().is_shared || self.state.on_mismatch != lake.state.on_mismatch
-        {
+        if self.target.is_lake() || self.state.on_mismatch != lake.state.on_mismatch {
             return false;
         }
         let cached = &self.definition;

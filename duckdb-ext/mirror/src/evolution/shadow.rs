@@ -140,7 +140,7 @@ impl Shadow {
     pub(crate) fn step(
         &mut self,
         input: &StepInput,
-        sink: &mut dyn Sink,
+        sink: &mut Sink,
         rejects: &mut Rejects,
         applied: Version,
     ) -> Result<StepOutcome> {
@@ -210,7 +210,7 @@ impl Shadow {
     /// table must be recreated.
     fn resolve_mismatches(
         &mut self,
-        sink: &mut dyn Sink,
+        sink: &mut Sink,
         rejects: &mut Rejects,
         changes: &mut NetTable,
     ) -> Result<bool> {
@@ -243,7 +243,7 @@ impl Shadow {
     /// be widened, it sets no phase, so that the shadow starts over.
     fn fill(
         &mut self,
-        sink: &mut dyn Sink,
+        sink: &mut Sink,
         rejects: &mut Rejects,
         mut rows: NetTable,
     ) -> Result<StepOutcome> {
@@ -294,7 +294,7 @@ impl Shadow {
         let Some(order) = order else {
             return Ok(());
         };
-        if target.capabilities().has_layouts {
+        if target.is_lake() {
             return Ok(());
         }
         let name = target.table(&self.table.name);
@@ -309,7 +309,7 @@ impl Shadow {
     /// verification, or reports that it is ready.
     fn follow(
         &mut self,
-        sink: &mut dyn Sink,
+        sink: &mut Sink,
         rejects: &mut Rejects,
         applied: Version,
         is_checked: bool,

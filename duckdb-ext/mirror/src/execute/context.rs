@@ -5,8 +5,7 @@ use maniac_model::error::Result;
 use maniac_model::schema::Tables;
 use maniac_model::source::{Source, SourceTable};
 use maniac_sink::state::StoredOptions;
-use maniac_sink::tiered::TieredSink;
-use maniac_sink::{Operation, Sink, downcast, state};
+use maniac_sink::{Operation, Sink, state};
 
 use crate::convert::rejects::Rejects;
 use crate::plan::Planner;
@@ -28,7 +27,7 @@ pub(crate) enum ViewPlans {
 /// applier's state on commit. `rejects` and `source_views` are not rolled back.
 pub(crate) struct Context<'a> {
     pub source: &'a dyn Source,
-    pub sink: &'a mut dyn Sink,
+    pub sink: &'a mut Sink,
     pub options: &'a StoredOptions,
     pub state: &'a mut MirrorState,
     pub rejects: &'a mut Rejects,
@@ -65,8 +64,10 @@ impl Context<'_> {
     /// Raises the number of the mirror's definition. A hot tier counts from the number that its
     /// lake has, so that the changes which it could not store there never outnumber a stored one.
     pub(crate) fn revise_definition(&mut self) {
-        let in_lake =
-            downcast::<TieredSink>(&*self.sink).and_then(|tier| tier.link().stored_number());
+        let in_lake = self
+            .sink
+            .as_hot_tier()
+            .and_then(|tier| tier.link().stored_number());
         let stored = in_lake.unwrap_or(self.state.mapper.number());
         self.state.mapper.raise_number(stored);
     }

@@ -275,7 +275,7 @@ pub(crate) fn widen(
 /// Creates and fills a table in the current transaction, and records widened columns in `table`.
 /// The table must have no rejects. `progress` receives the row counter of each pass.
 pub(crate) fn copy_table(
-    sink: &mut dyn Sink,
+    sink: &mut Sink,
     source: &dyn Source,
     rejects: &mut Rejects,
     at: Version,
@@ -305,7 +305,7 @@ pub(crate) fn copy_table(
         let rows = table.rows_of(&from);
         // A lake sorts the rows itself, by the order that its table declares.
         let order = match &table.projection {
-            Some(projection) if !target.capabilities().has_layouts => projection.order(),
+            Some(projection) if !target.is_lake() => projection.order(),
             _ => None,
         };
         // DuckDB reads the pages in parallel only if it need not preserve their order.

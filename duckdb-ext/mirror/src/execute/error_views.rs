@@ -39,7 +39,7 @@ pub(crate) fn remove_obsolete(cx: &mut Context, steps: &[SchemaStep]) -> Result<
         let Some(rows) = view.rows else { continue };
         cx.state.tables.names().release(&rows);
         let connection = cx.sink.connection();
-        let keeps_id = connection.target.capabilities().has_change_feed;
+        let keeps_id = connection.target.is_lake();
         if keeps_id && connection.has_table(&rows) && !connection.has_table(&name) {
             rename(cx, &rows, &name)?;
         } else {
@@ -96,7 +96,7 @@ pub(super) fn create_missing(cx: &mut Context, at: Version) -> Result<()> {
 
 /// Returns the error that a reader gets. Anyone may read a lake's views, so those have no values.
 fn message(cx: &Context, cause: &StopCause) -> String {
-    let reason = if cx.sink.target().capabilities().is_shared {
+    let reason = if cx.sink.target().is_lake() {
         &cause.reason
     } else {
         cause.with_values()
@@ -150,7 +150,7 @@ fn set_rows_aside(cx: &mut Context, name: &Name) -> Result<Option<Name>> {
         session, target, ..
     } = cx.sink.connection();
     // DuckDB cannot rename an overlay, or a native table on which a user has made an index.
-    let may_have_index = target.capabilities().has_indexes && !storage.is_composite;
+    let may_have_index = target.is_native() && !storage.is_composite;
     if storage.can_alter && !may_have_index {
         rename(cx, name, &rows)?;
         return Ok(Some(rows));

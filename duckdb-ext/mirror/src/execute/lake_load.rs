@@ -9,8 +9,7 @@ use maniac_model::schema::{OnMismatch, REJECTS_TABLE};
 use maniac_model::source::{ChangePieces, Source};
 use maniac_model::sql::{literal, sql};
 use maniac_sink::tiered::LakeInventory;
-use maniac_sink::tiered::TieredSink;
-use maniac_sink::{OldRows, Operation, Target, downcast_mut, repairs};
+use maniac_sink::{OldRows, Operation, Target, repairs};
 
 use crate::execute::context::Context;
 use crate::execute::stats::WriteStats;
@@ -24,7 +23,7 @@ pub(crate) fn load_from_lake(
     index: usize,
     at: Version,
 ) -> Result<Option<WriteStats>> {
-    let Some(tier) = downcast_mut::<TieredSink>(cx.sink) else {
+    let Some(tier) = cx.sink.as_hot_tier_mut() else {
         return Ok(None);
     };
     let table = cx.state.tables[index].clone();

@@ -68,7 +68,7 @@ impl Upsert {
             }
             // Until the last piece, a lake shows the old rows beside the new ones. The delta of a
             // view cannot be computed from such a table.
-            if cx.sink.target().capabilities().postpones_deletions && changes.deleted() > 0 {
+            if cx.sink.target().is_lake() && changes.deleted() > 0 {
                 cx.state.views.table_reloaded(&table.name);
             }
             let obstacle = self.write_share(cx, Share::Piece, &mut changes, &mut written)?;
@@ -132,7 +132,7 @@ impl Upsert {
         let target = &connection.target;
         failed_rows::check_placeholders(target, table, changes)?;
         // A search can miss a row through a file's statistics, or confuse two keys.
-        let may_miss = target.capabilities().stores_files || table.keys_may_clash();
+        let may_miss = target.is_lake() || table.keys_may_clash();
         if keeps_schema && may_miss && has_row_filter(table) {
             let before = cx.state.version;
             changes.included_before =

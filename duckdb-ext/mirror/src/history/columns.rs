@@ -34,11 +34,7 @@ const SOFT_DELETE_COLUMNS: [(&str, ColumnType); 2] = [
 ];
 
 /// Creates the history of the table at `index`, or adapts the existing one to the table's columns.
-pub(crate) fn create_or_alter(
-    sink: &mut dyn Sink,
-    state: &MirrorState,
-    index: usize,
-) -> Result<()> {
+pub(crate) fn create_or_alter(sink: &mut Sink, state: &MirrorState, index: usize) -> Result<()> {
     let tables = &state.tables;
     let table = &tables[index];
     let Some(history) = table.history() else {
@@ -201,7 +197,7 @@ fn create(connection: &Connection, table: &MirrorTable, history: &History) -> Re
 }
 
 /// Renames a history's key columns to the names that they now have in the table.
-fn rename_keys(sink: &mut dyn Sink, table: &MirrorTable, history: &Name) -> Result<()> {
+fn rename_keys(sink: &mut Sink, table: &MirrorTable, history: &Name) -> Result<()> {
     let Connection {
         session, target, ..
     } = sink.connection();

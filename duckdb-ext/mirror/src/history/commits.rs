@@ -55,7 +55,7 @@ pub(crate) enum Recorded {
 /// Records the row versions of commits in a table's history, which must exist. None of the commits
 /// may [need a batch of its own](crate::plan::needs_own_batch).
 pub(crate) fn record(
-    sink: &mut dyn Sink,
+    sink: &mut Sink,
     state: &mut MirrorState,
     rejects: &mut Rejects,
     on_mismatch: OnMismatch,

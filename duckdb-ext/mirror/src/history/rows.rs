@@ -89,7 +89,7 @@ pub(crate) fn run_all(session: &Session, statements: &[Sql]) -> Result<()> {
 /// Brings a table's history, if it has one, to the version `at`. `changed` lists the keys whose
 /// rows may have changed; `None` compares all rows.
 pub(crate) fn record(
-    sink: &mut dyn Sink,
+    sink: &mut Sink,
     state: &mut MirrorState,
     index: usize,
     at: Version,
@@ -102,7 +102,7 @@ pub(crate) fn record(
 /// Like [`record`], with the rows of the version `at` in the table `now`. That must be the mapped
 /// table itself if `changed` is given.
 pub(crate) fn record_from(
-    sink: &mut dyn Sink,
+    sink: &mut Sink,
     state: &mut MirrorState,
     index: usize,
     at: Version,

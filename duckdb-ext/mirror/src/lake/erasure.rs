@@ -6,8 +6,7 @@ use maniac_duckdb_host::Session;
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::Name;
 use maniac_sink::{
-    Connection, Continuity, DuckLakeSink, MaintenanceRequest, MaintenanceStep, StepReport,
-    downcast_mut, erasure,
+    Connection, Continuity, MaintenanceRequest, MaintenanceStep, StepReport, erasure,
 };
 
 use super::maintenance;
@@ -53,7 +52,7 @@ impl Pipeline {
 
         maintenance::protect_histories(&applier.context())?;
         let cx = applier.context();
-        let lake = downcast_mut::<DuckLakeSink>(cx.sink).ok_or_else(not_a_lake)?;
+        let lake = cx.sink.as_lake_mut().ok_or_else(not_a_lake)?;
         let outcome = lake.rewrite_for_erasure(&cx.state.tables, cx.state.version);
         // The connection to the catalog may have failed during a commit, so have the lake checked.
         if outcome.is_err() {

@@ -4,7 +4,7 @@
 
 use maniac_model::error::Result;
 use maniac_model::sql::Name;
-use maniac_sink::{Continuity, DuckLakeSink, MaintenanceRequest, StepReport, downcast_mut};
+use maniac_sink::{Continuity, MaintenanceRequest, StepReport};
 
 use crate::applier::Applier;
 use crate::execute::context::Context;
@@ -34,7 +34,7 @@ pub(crate) fn run(applier: &mut Applier, request: &MaintenanceRequest) -> Result
     shadows.retain(|name| sink.target().columns(sink.session(), name).is_some());
     let others = [state.views.tables(), histories, shadows].concat();
 
-    let Some(lake) = downcast_mut::<DuckLakeSink>(sink) else {
+    let Some(lake) = sink.as_lake_mut() else {
         return Ok(Vec::new());
     };
     let outcome = lake.run_maintenance(

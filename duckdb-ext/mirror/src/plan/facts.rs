@@ -32,7 +32,7 @@ pub(crate) trait Facts {
         at: Version,
     ) -> Result<Option<MirrorTable>>;
 
-    /// Returns the target, for its capabilities and its reserved names.
+    /// Returns the target, for its kind and its reserved names.
     fn target(&self) -> &Target;
 
     /// Resolves a mapping against its source table, with the types that DuckDB infers. Columns that

@@ -74,7 +74,7 @@ impl Planner<'_> {
     ) -> Result<Plan<'static>> {
         self.schema.push(SchemaStep::DropSourceViews);
         // The tables of the views stay if their change feeds must continue.
-        let views = if self.facts.target().capabilities().has_change_feed {
+        let views = if self.facts.target().is_lake() {
             self.schema.push(SchemaStep::InvalidateViews);
             ViewStep::Replan
         } else {

@@ -87,7 +87,7 @@ impl Planner<'_> {
         if given == mapper.mappings() {
             return Ok(());
         }
-        let has_snapshots = self.facts.target().capabilities().ends_in_parquet;
+        let has_snapshots = self.facts.target().ends_in_parquet();
         let change = MappingChange {
             lineage: mapper.lineage(),
             former: mapper.mappings(),

@@ -63,7 +63,7 @@ impl BatchReader {
         let mut unreadable = None;
         let mut left_out = HashSet::new();
         self.copy_costs
-            .begin(is_behind, &applier.sink().target().capabilities().costs);
+            .begin(is_behind, applier.sink().target().costs());
 
         // During a backlog, a reload or one squashed commit may cost less than each transaction.
         let source = applier.source();
@@ -276,7 +276,7 @@ impl BatchReader {
         extent: Extent,
     ) -> Strategy {
         let table = &Name::from(table);
-        let costs = &applier.sink().target().capabilities().costs;
+        let costs = applier.sink().target().costs();
         let mirrored = applier
             .state()
             .tables

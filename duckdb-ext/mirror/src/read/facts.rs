@@ -17,7 +17,7 @@ use crate::plan::Facts;
 /// The facts about an attached mirror.
 pub(crate) struct MirrorFacts<'a> {
     pub source: &'a dyn Source,
-    pub sink: &'a mut dyn Sink,
+    pub sink: &'a mut Sink,
     pub rejects: &'a Rejects,
 }
 

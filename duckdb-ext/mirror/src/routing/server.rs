@@ -75,7 +75,7 @@ impl RouteServer {
     pub fn start(mirror: &Arc<Mirror>, sessions: &Arc<Sessions>) -> Result<RouteServer> {
         let tier = if mirror.tiers().is_some() {
             Tier::Tiered
-        } else if mirror.target.capabilities().stores_files {
+        } else if mirror.target.is_lake() {
             Tier::Lake
         } else {
             Tier::Native

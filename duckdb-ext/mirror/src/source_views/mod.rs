@@ -135,12 +135,7 @@ impl SourceViews {
     }
 
     /// Drops the placeholder of a view that has no translation, so that its name can be reused.
-    pub(crate) fn drop_placeholder(
-        &mut self,
-        sink: &mut dyn Sink,
-        state: &MirrorState,
-        name: &str,
-    ) {
+    pub(crate) fn drop_placeholder(&mut self, sink: &mut Sink, state: &MirrorState, name: &str) {
         self.release_replaced(sink.connection());
         let is_untranslated = self
             .statuses
@@ -213,7 +208,7 @@ impl SourceViews {
     /// Returns their status, or `None` if they were not stale or the source's schema is unreadable.
     pub(crate) fn refresh(
         &mut self,
-        sink: &mut dyn Sink,
+        sink: &mut Sink,
         state: &MirrorState,
         rejects: &Rejects,
         selection: &Selection,
@@ -245,7 +240,7 @@ impl SourceViews {
         let mut current = BTreeSet::new();
         let find = |definition: &Table| unmapped_mirror_of(state, definition);
         let source = &*sink.connection().source.clone();
-        let is_shared = sink.target().capabilities().is_shared;
+        let is_shared = sink.target().is_lake();
         let inputs = ViewInputs {
             source,
             version: state.version,
@@ -304,7 +299,7 @@ impl SourceViews {
     /// Creates a view unless it exists with the same query.
     fn create(
         &mut self,
-        sink: &mut dyn Sink,
+        sink: &mut Sink,
         state: &MirrorState,
         view: &SourceView,
         query: &Sql,
@@ -343,7 +338,7 @@ impl SourceViews {
     }
 
     /// Drops a translated view or a placeholder, unless it is not ours.
-    fn drop_view(&mut self, sink: &mut dyn Sink, state: &MirrorState, name: &Name) {
+    fn drop_view(&mut self, sink: &mut Sink, state: &MirrorState, name: &Name) {
         let Some((name, _)) = self.created.remove_entry(name) else {
             return;
         };
@@ -359,7 +354,7 @@ impl SourceViews {
     }
 
     /// Creates missing aliases and drops obsolete ones. Returns those that cannot be created.
-    fn refresh_aliases(&mut self, sink: &mut dyn Sink, state: &MirrorState) -> Vec<SourceView> {
+    fn refresh_aliases(&mut self, sink: &mut Sink, state: &MirrorState) -> Vec<SourceView> {
         let live = state
             .tables
             .iter()
@@ -495,12 +490,7 @@ fn drop_statement(target: &Target, name: &str) -> Sql {
 
 /// Runs statements in their own transaction, and logs a failure. `change` describes them in the log
 /// and in a lake's commit message.
-fn commit_ddl(
-    sink: &mut dyn Sink,
-    version: Version,
-    change: &str,
-    statements: &[Sql],
-) -> Result<()> {
+fn commit_ddl(sink: &mut Sink, version: Version, change: &str, statements: &[Sql]) -> Result<()> {
     // `repeat_aborted` repeats a transaction that has lost to another writer of a lake.
     let outcome = repeat_aborted(|| {
         sink.in_transaction(|sink| {

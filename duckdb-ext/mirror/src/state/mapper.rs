@@ -124,7 +124,7 @@ impl Mapper {
 
     /// Writes everything except the evolutions. The applier calls this at the end of each
     /// transaction that has changed the mapper.
-    pub(crate) fn write(&self, sink: &dyn Sink) -> Result<()> {
+    pub(crate) fn write(&self, sink: &Sink) -> Result<()> {
         let stored_json = serde_json::to_string(&*self.0).map_err(Error::source)?;
         state::write_config(
             sink.session(),

@@ -11,8 +11,6 @@ pub(crate) mod planner;
 use maniac_model::error::Result;
 use maniac_model::schema::MirrorTable;
 use maniac_model::sql::Name;
-use maniac_sink::downcast_mut;
-use maniac_sink::tiered::TieredSink;
 
 pub use self::commit::{change_definition, commit_definition};
 pub use self::planner::check_table_names;
@@ -41,7 +39,7 @@ pub(crate) fn make_tier_move(applier: &mut Applier) -> Result<()> {
         state,
         ..
     } = applier.context();
-    let Some(tier) = downcast_mut::<TieredSink>(sink) else {
+    let Some(tier) = sink.as_hot_tier_mut() else {
         return Ok(());
     };
     let moved = tier.make_tier_move(&state.tables, source, state.version);

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use maniac_base::{Kind, Version};
 use maniac_model::error::Result;
-use maniac_sink::downcast_mut;
-use maniac_sink::tiered::{LoadSource, TieredSink};
+use maniac_sink::tiered::LoadSource;
 
 use crate::applier::Applier;
 use crate::mirror::{DesiredState, Mirror};
@@ -19,7 +18,7 @@ pub(crate) fn with_load_source<T>(
     work: impl FnOnce(&mut Applier) -> T,
 ) -> T {
     let set = |applier: &mut Applier, source| {
-        if let Some(tier) = downcast_mut::<TieredSink>(applier.context().sink) {
+        if let Some(tier) = applier.context().sink.as_hot_tier_mut() {
             tier.set_load_source(source);
         }
     };

@@ -25,7 +25,7 @@ use crate::tiered::TierLink;
 use crate::upsert::{self, Outcome, Search};
 use crate::{
     Batch, Changes, Connection, Drift, Locators, MaintenanceRequest, MaintenanceSettings, OldRows,
-    Operation, Sharing, Sink, StepReport, Storage, TransactionEnd,
+    Operation, Sharing, SinkOperations, StepReport, Storage, TransactionEnd,
 };
 use maniac_duckdb_host::sessions::Lease;
 use maniac_model::error::Result;
@@ -499,7 +499,7 @@ impl DuckLakeSink {
     }
 }
 
-impl Sink for DuckLakeSink {
+impl SinkOperations for DuckLakeSink {
     fn connection(&self) -> &Connection {
         &self.lake.connection
     }

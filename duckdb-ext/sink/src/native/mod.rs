@@ -16,4 +16,4 @@ mod primary_key;
 mod sink;
 mod triggers;
 
-pub(crate) use sink::NativeSink;
+pub use sink::NativeSink;

@@ -13,7 +13,8 @@ use crate::netting::NetTable;
 use crate::state;
 use crate::upsert::{self, Outcome};
 use crate::{
-    Batch, Changes, Connection, Drift, OldRows, Operation, Sharing, Sink, Storage, TransactionEnd,
+    Batch, Changes, Connection, Drift, OldRows, Operation, Sharing, SinkOperations, Storage,
+    TransactionEnd,
 };
 use maniac_duckdb_host::sessions::Lease;
 use maniac_model::error::Result;
@@ -23,7 +24,7 @@ use maniac_model::source::TableScan;
 use maniac_model::sql::{Name, Sql, sql};
 
 /// The sink for a DuckDB database.
-pub(crate) struct NativeSink {
+pub struct NativeSink {
     connection: Connection,
     state: TableState,
     /// The value of `state` to restore on rollback.
@@ -178,7 +179,7 @@ impl NativeSink {
     }
 }
 
-impl Sink for NativeSink {
+impl SinkOperations for NativeSink {
     fn connection(&self) -> &Connection {
         &self.connection
     }

@@ -19,7 +19,8 @@ use crate::ranges::{Ranges, rowid};
 use crate::tiered::{LakeInventory, LakeTable, ReadCounter, TierLink, TieringKey};
 use crate::upsert::{Outcome, Search};
 use crate::{
-    Batch, Changes, Connection, Drift, OldRows, Operation, Sink, Storage, TransactionEnd, delta,
+    Batch, Changes, Connection, Drift, OldRows, Operation, SinkOperations, Storage, TransactionEnd,
+    delta,
 };
 use maniac_duckdb_host::Handle;
 use maniac_duckdb_host::sessions::Lease;
@@ -509,7 +510,7 @@ fn has_same_rows(one: &MirrorTable, other: &MirrorTable) -> bool {
     one.key_is_rowid == other.key_is_rowid && (are_alike || one.has_same_output(other))
 }
 
-impl Sink for TieredSink {
+impl SinkOperations for TieredSink {
     fn connection(&self) -> &Connection {
         self.native.connection()
     }
@@ -802,7 +803,7 @@ impl TieredSink {
         Ok(Some(rows))
     }
 
-    /// Returns true if the lake has lost commits or files, and [`Sink::find_drift`] must run.
+    /// Returns true if the lake has lost commits or files, and [`SinkOperations::find_drift`] must run.
     pub fn has_unchecked_loss(&self) -> bool {
         self.checked_at.unwrap_or(0) != self.link.losses().0
     }
@@ -814,7 +815,7 @@ impl TieredSink {
     }
 
     /// Moves at most one slice of one table, in its own transaction. Call it after each batch. A
-    /// move that fails may have been committed, so call [`Sink::refresh`] after an error.
+    /// move that fails may have been committed, so call [`SinkOperations::refresh`] after an error.
     ///
     /// # Errors
     /// Fails if the lake or the source cannot be read, or if the transaction fails.

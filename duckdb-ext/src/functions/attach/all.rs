@@ -248,7 +248,7 @@ fn start_set(instance: &Arc<Instance>, plan: SetPlan) -> Result<Arc<TenantSet>> 
 
     // The combined views are native, also if the tenants are in a lake. Without a lake or a
     // database, `find` chooses DuckDB's default database.
-    let native = if target.capabilities().is_shared {
+    let native = if target.is_lake() {
         Target::find(&session, None, None, &target.schema)?
     } else {
         target.clone()
@@ -257,7 +257,7 @@ fn start_set(instance: &Arc<Instance>, plan: SetPlan) -> Result<Arc<TenantSet>> 
     let mut views = None;
     if options.tenants.combine == Some(true) {
         views = Some(CombinedViews::open(&instance.sessions, native)?);
-    } else if !native.capabilities().is_shared {
+    } else if !native.is_lake() {
         CombinedViews::drop_all(&instance.sessions, &native)?;
     }
 
@@ -332,7 +332,7 @@ impl InstanceHost {
         }
         let mut session = instance.sessions.lease()?;
         // Another process may change the catalog of a lake at any time, so that is never cached.
-        if !self.resources.target.capabilities().is_shared {
+        if !self.resources.target.is_lake() {
             session.set_catalog_cache(Some(cache.clone()));
         }
         let mut plan = Plan::new(

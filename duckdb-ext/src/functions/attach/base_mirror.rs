@@ -43,7 +43,7 @@ pub(crate) fn fork_of(
         }
         if base.target.catalog != target.catalog {
             let catalog = &base.target.catalog;
-            let parameter = base.target.capabilities().option;
+            let parameter = base.target.option();
             return refuse(format!(
                 "it is in another database, {catalog}. {ADVICE}, or give {parameter} := '{catalog}'"
             ));

@@ -450,7 +450,7 @@ fn resolve_target(
     }
 
     let hot = find_database(options)?;
-    if hot.capabilities().stores_files {
+    if hot.is_lake() {
         let message = format!(
             "{} is a DuckLake, and hot rows need native tables: give database := '...'",
             hot.catalog

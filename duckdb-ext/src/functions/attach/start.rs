@@ -64,7 +64,7 @@ pub(crate) fn attach(
     }
     // Another process may change the catalog of a lake at any time, so that is never cached.
     if let Some(tenancy) = tenancy
-        && !plan.target.capabilities().is_shared
+        && !plan.target.is_lake()
     {
         session.set_catalog_cache(Some(tenancy.cache.clone()));
     }

@@ -193,7 +193,7 @@ pub(crate) fn without_keyfile(text: &str) -> Result<String> {
 /// Stores a set's definition in its own schema. In a lake, it omits the key file.
 pub(crate) fn write(session: &Lease, target: &Target, definition: &TenantDefinition) -> Result<()> {
     let mut stored = definition.clone();
-    if target.capabilities().is_shared {
+    if target.is_lake() {
         stored.attachment.options.mirror.keyfile = None;
         if let Some(config) = &definition.config {
             stored.config = Some(without_keyfile(config)?);

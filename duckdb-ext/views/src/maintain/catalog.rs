@@ -113,7 +113,7 @@ fn list_to_json<T: serde::Serialize>(list: &[T]) -> Option<String> {
 }
 
 /// Replaces all stored views.
-pub(crate) fn write(sink: &mut dyn Sink, views: &[StoredView]) -> Result<()> {
+pub(crate) fn write(sink: &mut Sink, views: &[StoredView]) -> Result<()> {
     let table = sink.connection().target.table(VIEWS_TABLE);
     let session = &sink.connection().session;
     let columns = sink

@@ -110,8 +110,7 @@ impl CostModel {
             session, target, ..
         } = connection;
         if self.is_in_memory.is_none() {
-            self.is_in_memory =
-                Some(!target.capabilities().stores_files && target.file(session)?.is_none());
+            self.is_in_memory = Some(!target.is_lake() && target.file(session)?.is_none());
         }
         // A new table yields no delta, so a step that others read must compare its rows.
         Ok(self.is_in_memory == Some(true) && !is_read && !plan.is_aggregated())

@@ -224,7 +224,7 @@ impl MaterializedViews {
     /// Fails if the table of view definitions cannot be created.
     pub fn add(
         &mut self,
-        sink: &mut dyn Sink,
+        sink: &mut Sink,
         request: &ViewRequest<'_>,
         plan: ViewPlan,
     ) -> Result<()> {
@@ -297,7 +297,7 @@ impl MaterializedViews {
     ///
     /// # Errors
     /// Fails if another view reads it, or if a statement fails.
-    pub fn remove(&mut self, sink: &mut dyn Sink, name: &str) -> Result<bool> {
+    pub fn remove(&mut self, sink: &mut Sink, name: &str) -> Result<bool> {
         let Some(index) = self.list.iter().position(|view| view.is_named(name)) else {
             return Ok(false);
         };
@@ -345,12 +345,7 @@ impl MaterializedViews {
     ///
     /// # Errors
     /// Fails if the view was dropped, or if a statement fails.
-    pub fn backfill_slice(
-        &mut self,
-        sink: &mut dyn Sink,
-        tables: &Tables,
-        name: &str,
-    ) -> Result<()> {
+    pub fn backfill_slice(&mut self, sink: &mut Sink, tables: &Tables, name: &str) -> Result<()> {
         let index = self.position(name)?;
         let view = &self.list[index];
         if view.state != ViewState::Live || view.is_complete() {
@@ -414,7 +409,7 @@ impl MaterializedViews {
     /// Fails if either view was dropped, if the result has a cycle, or if a statement fails.
     pub fn swap(
         &mut self,
-        sink: &mut dyn Sink,
+        sink: &mut Sink,
         name: &str,
         shadow: &str,
         retain_as: Option<&str>,

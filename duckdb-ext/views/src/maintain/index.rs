@@ -37,7 +37,7 @@ impl Index {
             _ => false,
         };
         if has_integer_key
-            && target.capabilities().has_indexes
+            && target.is_native()
             && !self.exists
             && self.batches.is_multiple_of(CHECK_INTERVAL)
         {
@@ -60,7 +60,7 @@ impl Index {
             session, target, ..
         } = connection;
         *self = Index::default();
-        if target.capabilities().has_indexes {
+        if target.is_native() {
             let index = target.table(&index_name(table));
             session.run(&sql!("DROP INDEX IF EXISTS {index}"))?;
         }

@@ -46,7 +46,7 @@ impl ViewDefinitions {
     ///
     /// # Errors
     /// Fails if a statement fails.
-    pub fn adopt_in(&self, lake: &mut MaterializedViews, sink: &mut dyn Sink) -> Result<()> {
+    pub fn adopt_in(&self, lake: &mut MaterializedViews, sink: &mut Sink) -> Result<()> {
         let mut partitioned = self.partitioned();
         // Keep the views whose definition is unchanged.
         for mut existing in std::mem::take(&mut lake.list) {

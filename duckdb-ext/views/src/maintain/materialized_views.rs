@@ -145,7 +145,7 @@ impl MaterializedViews {
     ///
     /// # Errors
     /// Fails if the metadata tables cannot be written.
-    pub fn create_catalog(&self, sink: &mut dyn Sink) -> Result<()> {
+    pub fn create_catalog(&self, sink: &mut Sink) -> Result<()> {
         if self.list.is_empty() {
             return Ok(());
         }
@@ -199,7 +199,7 @@ impl MaterializedViews {
 
     /// Frees the dead rows of the views, and indexes those that have become large. Call this
     /// between transactions. A failed attempt is repeated later.
-    pub fn maintain_tables(&mut self, sink: &mut dyn Sink) {
+    pub fn maintain_tables(&mut self, sink: &mut Sink) {
         let steps = self
             .list
             .iter_mut()
@@ -254,7 +254,7 @@ impl MaterializedViews {
     ///
     /// # Errors
     /// Fails if the rename cannot be stored.
-    pub fn table_renamed(&mut self, sink: &mut dyn Sink, from: &Name, to: &str) -> Result<()> {
+    pub fn table_renamed(&mut self, sink: &mut Sink, from: &Name, to: &str) -> Result<()> {
         if self.add_rename(from, to) {
             self.resolver.renames.write(sink)?;
         }
@@ -295,7 +295,7 @@ impl MaterializedViews {
     /// Fails if a statement fails.
     pub fn finish(
         &mut self,
-        sink: &mut dyn Sink,
+        sink: &mut Sink,
         tables: &Tables,
         altered: bool,
         version: Version,
@@ -346,7 +346,7 @@ impl MaterializedViews {
     }
 
     /// Replaces a failed view with an error and records the reason. The views that read it fail too.
-    fn stop_view(&mut self, sink: &mut dyn Sink, index: usize, reason: String) -> Result<()> {
+    fn stop_view(&mut self, sink: &mut Sink, index: usize, reason: String) -> Result<()> {
         let view = &mut self.list[index];
         view.replace_with_error(sink, &reason)?;
         view.state = ViewState::Stopped(reason);
@@ -421,7 +421,7 @@ impl MaterializedViews {
     ///
     /// # Errors
     /// Fails if the table of definitions cannot be written.
-    pub fn write(&self, sink: &mut dyn Sink) -> Result<()> {
+    pub fn write(&self, sink: &mut Sink) -> Result<()> {
         let stored: Vec<_> = self.list.iter().map(View::stored).collect();
         catalog::write(sink, &stored)
     }
@@ -472,7 +472,7 @@ impl MaterializedViews {
     ///
     /// # Errors
     /// Fails if a statement fails.
-    pub fn clear(&mut self, sink: &mut dyn Sink) -> Result<()> {
+    pub fn clear(&mut self, sink: &mut Sink) -> Result<()> {
         for view in &mut self.list {
             view.drop(sink)?;
             view.state = ViewState::NeedsRebuild;
@@ -507,7 +507,7 @@ impl MaterializedViews {
     ///
     /// # Errors
     /// Fails if a statement fails.
-    pub fn replace(&mut self, sink: &mut dyn Sink, other: &MaterializedViews) -> Result<()> {
+    pub fn replace(&mut self, sink: &mut Sink, other: &MaterializedViews) -> Result<()> {
         self.clear(sink)?;
         *self = other.clone();
         if !sink.connection().has_table(VIEWS_TABLE) {

@@ -309,7 +309,7 @@ impl MaterializedViews {
     }
 
     /// Applies the pending deltas of a view's steps in order, and propagates the result of each.
-    pub(super) fn update(&mut self, sink: &mut dyn Sink, view: usize) -> Result<()> {
+    pub(super) fn update(&mut self, sink: &mut Sink, view: usize) -> Result<()> {
         for index in 0..self.list[view].steps.len() {
             if !self.list[view].steps[index].has_changes {
                 continue;

@@ -318,7 +318,7 @@ impl Refresh {
     ///
     /// # Errors
     /// Fails if a statement fails.
-    pub fn apply(&self, views: &mut MaterializedViews, sink: &mut dyn Sink) -> Result<()> {
+    pub fn apply(&self, views: &mut MaterializedViews, sink: &mut Sink) -> Result<()> {
         // The view may have been dropped, replaced or stopped while its query ran.
         let Some(index) = self.position(views) else {
             return Ok(());

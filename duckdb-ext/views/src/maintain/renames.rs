@@ -23,7 +23,7 @@ impl Renames {
         state::read_document(session, target, RENAMES_TABLE).map(Option::unwrap_or_default)
     }
 
-    pub(crate) fn write(&self, sink: &mut dyn Sink) -> Result<()> {
+    pub(crate) fn write(&self, sink: &mut Sink) -> Result<()> {
         state::write_document(sink.connection(), RENAMES_TABLE, self)
     }
 

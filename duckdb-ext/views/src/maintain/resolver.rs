@@ -112,7 +112,7 @@ impl Resolver {
                 .definition
                 .reads
                 .iter()
-                .find(|name| !target.capabilities().has_layouts && !is_in_lake(name))
+                .find(|name| !target.is_lake() && !is_in_lake(name))
             {
                 let reason = format!(
                     "it reads {name}, which only the hot tier maintains: with tiers, a partitioned view can read \

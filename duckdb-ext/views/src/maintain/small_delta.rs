@@ -32,7 +32,7 @@ impl ViewTable<'_> {
         has_index: bool,
     ) -> Result<bool> {
         // In a lake every statement reads files, so one statement per group would be slower.
-        if self.statements.target.capabilities().stores_files {
+        if self.statements.target.is_lake() {
             return Ok(false);
         }
         let Shape::Aggregation(aggregation) = &self.statements.plan.shape else {

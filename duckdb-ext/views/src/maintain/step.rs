@@ -102,7 +102,7 @@ impl StepState {
     }
 
     /// Creates the backing table, and fills it from `rows` or else from the step's inputs.
-    pub(crate) fn create(&self, sink: &mut dyn Sink, rows: Option<&Sql>) -> Result<()> {
+    pub(crate) fn create(&self, sink: &mut Sink, rows: Option<&Sql>) -> Result<()> {
         let plan = self.initial_plan(rows);
         let Connection {
             session, target, ..
@@ -123,7 +123,7 @@ impl StepState {
     /// need to know of the change.
     pub(crate) fn update(
         &mut self,
-        sink: &mut dyn Sink,
+        sink: &mut Sink,
         changes: &Sql,
         demand: Demand,
         can_replace: bool,
@@ -181,7 +181,7 @@ impl StepState {
     }
 
     /// Copies a bloated native table without its dead rows, in a transaction of its own.
-    pub(crate) fn reclaim(&mut self, sink: &mut dyn Sink) -> Result<()> {
+    pub(crate) fn reclaim(&mut self, sink: &mut Sink) -> Result<()> {
         let Connection {
             session, target, ..
         } = sink.connection();
@@ -191,9 +191,7 @@ impl StepState {
             plan: &self.plan,
         };
         // A lake's own maintenance compacts its tables.
-        if target.capabilities().stores_files
-            || !self.bloat.is_due(session, || statements.backing_table())?
-        {
+        if target.is_lake() || !self.bloat.is_due(session, || statements.backing_table())? {
             return Ok(());
         }
         let rows = statements.sorted(&sql!("FROM {}", statements.backing_table()));
@@ -209,7 +207,7 @@ impl StepState {
     }
 
     /// Replaces the backing table with one that has the result of `rows`, and no index.
-    fn replace_table(&self, sink: &mut dyn Sink, rows: &Sql) -> Result<()> {
+    fn replace_table(&self, sink: &mut Sink, rows: &Sql) -> Result<()> {
         let Connection {
             session, target, ..
         } = sink.connection();

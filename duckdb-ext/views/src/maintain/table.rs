@@ -130,10 +130,7 @@ impl<'v> ViewTable<'v> {
         } else if different > 0 {
             // The comparison has noted the rowid of only one stored copy of each row. Deleting by
             // that is the shortcut for a native table whose delta need not be captured.
-            if removed_copies > 1
-                || self.needs_capture()
-                || statements.target.capabilities().stores_files
-            {
+            if removed_copies > 1 || self.needs_capture() || statements.target.is_lake() {
                 self.apply_net()?;
             } else {
                 let deletion = (removed_copies > 0).then(|| statements.delete_by_rowid());
@@ -322,7 +319,7 @@ impl<'v> ViewTable<'v> {
         let Some(mut affected) = AffectedKeys::find_changed(self.session, changes, types)? else {
             return Ok(None);
         };
-        if self.statements.target.capabilities().stores_files {
+        if self.statements.target.is_lake() {
             affected = affected.for_lake(|keys| KeyFilter::of_numbers(self.session, keys));
         }
         Ok(Some(affected))

@@ -317,12 +317,12 @@ impl View {
     }
 
     /// Drops the tables and the SQL views that belong to this view.
-    pub(crate) fn drop(&mut self, sink: &mut dyn Sink) -> Result<()> {
+    pub(crate) fn drop(&mut self, sink: &mut Sink) -> Result<()> {
         self.drop_tables(sink, OwnTable::New)
     }
 
     /// Drops the view's tables, and gives its name to a view that fails with the reason.
-    pub(crate) fn replace_with_error(&mut self, sink: &mut dyn Sink, reason: &str) -> Result<()> {
+    pub(crate) fn replace_with_error(&mut self, sink: &mut Sink, reason: &str) -> Result<()> {
         // A view that does not exist or bind has no columns that a reader could know.
         let described = sink.target().describe(sink.session(), &self.name);
         let columns = described.unwrap_or_default();
@@ -334,7 +334,7 @@ impl View {
             return Ok(());
         }
         // DuckDB's reason may have a value of a row, and anyone may read a lake's views.
-        let reason = if connection.target.capabilities().is_shared {
+        let reason = if connection.target.is_lake() {
             "maniac_views() has the reason"
         } else {
             reason
@@ -350,7 +350,7 @@ impl View {
     }
 
     /// With `OwnTable::Reused`, keeps the table that has the view's name.
-    fn drop_tables(&mut self, sink: &mut dyn Sink, own_table: OwnTable) -> Result<()> {
+    fn drop_tables(&mut self, sink: &mut Sink, own_table: OwnTable) -> Result<()> {
         self.steps.clear();
         if self.backing_table.is_empty() {
             return Ok(());
@@ -381,7 +381,7 @@ impl View {
 
     /// Recomputes the view from its inputs, which show `version`. A deferred view keeps its old
     /// rows until its next refresh.
-    pub(crate) fn rebuild(&mut self, sink: &mut dyn Sink, version: Version) -> Result<()> {
+    pub(crate) fn rebuild(&mut self, sink: &mut Sink, version: Version) -> Result<()> {
         if self.is_deferred {
             self.steps.clear();
             self.state = ViewState::Live;
@@ -401,7 +401,7 @@ impl View {
     }
 
     /// Replaces the view's tables. `rows` is a query for the result, if that is already known.
-    pub(crate) fn create(&mut self, sink: &mut dyn Sink, rows: Option<&Sql>) -> Result<()> {
+    pub(crate) fn create(&mut self, sink: &mut Sink, rows: Option<&Sql>) -> Result<()> {
         let own_table = self.own_table(sink.connection())?;
         self.drop_tables(sink, own_table)?;
         let Some(plan) = &self.plan else {
@@ -436,7 +436,7 @@ impl View {
     /// Creates the missing steps. In a shadow, it returns after one that has to be backfilled.
     pub(crate) fn create_steps(
         &mut self,
-        sink: &mut dyn Sink,
+        sink: &mut Sink,
         rows: Option<&Sql>,
         own_table: OwnTable,
     ) -> Result<()> {
@@ -479,7 +479,7 @@ impl View {
     }
 
     /// Renames a live view. Hidden steps keep their names.
-    pub(crate) fn rename(&mut self, sink: &mut dyn Sink, name: &str) -> Result<()> {
+    pub(crate) fn rename(&mut self, sink: &mut Sink, name: &str) -> Result<()> {
         let Some(plan) = &self.plan else {
             return Ok(());
         };

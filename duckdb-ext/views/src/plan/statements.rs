@@ -94,7 +94,7 @@ impl Statements<'_> {
         let create = match &self.plan.shape {
             // A lake must keep its schema cached during a DDL statement. To keep that statement
             // short, create an empty table and fill it afterwards.
-            _ if self.target.capabilities().stores_files => {
+            _ if self.target.is_lake() => {
                 sql!("CREATE TABLE {table} AS FROM ({query}) LIMIT 0")
             }
             Shape::Aggregation(aggregation) => sql!(
@@ -114,7 +114,7 @@ impl Statements<'_> {
     /// Returns the clauses of ALTER TABLE that partition the backing table, if it is in a lake.
     pub(crate) fn lake_layout(&self) -> Vec<Sql> {
         match &self.plan.partitions {
-            Some(keys) if self.target.capabilities().has_layouts => {
+            Some(keys) if self.target.is_lake() => {
                 vec![sql!("SET PARTITIONED BY ({keys})")]
             }
             _ => Vec::new(),

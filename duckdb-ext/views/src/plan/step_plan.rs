@@ -303,7 +303,7 @@ impl StepPlan {
     /// Returns the reason why the target cannot store one of the column types, if any.
     pub fn unsupported_type(&self, target: &Target) -> Option<&'static str> {
         // Only a lake restricts the types, and a partitioned view ends up in one.
-        if !target.capabilities().stores_files && self.partitions.is_none() {
+        if !target.is_lake() && self.partitions.is_none() {
             return None;
         }
         let types: Vec<&Sql> = match &self.shape {
