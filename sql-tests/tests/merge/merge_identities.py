@@ -557,6 +557,7 @@ def smoke_an_id_that_is_reused_within_one_commit_is_another_row():
     scripts = [
         f"BEGIN; {REPLACEMENT} COMMIT",
         f"BEGIN IMMEDIATE; {REPLACEMENT} UPDATE notes SET b = zeroblob(9000) WHERE id = 2; COMMIT",
+        f"BEGIN; {REPLACEMENT} INSERT INTO tags(rowid, name) VALUES (7, 'child'); COMMIT",
         REPLACEMENT,
         "DELETE FROM notes; INSERT INTO notes(token) VALUES ('other'), ('new'), ('third')",
     ]

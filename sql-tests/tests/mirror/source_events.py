@@ -10,6 +10,7 @@ import os
 import pathlib
 import shutil
 import subprocess
+import time
 
 from cases import case, run_case
 from harness import DIST, MANIAC, ROOT, maniac, maniac_json
@@ -490,6 +491,24 @@ def smoke_a_restore_is_refused_after_its_history_is_pruned():
 
         assert "went back to a backup" in str(refusal), refusal
         assert rows == source.rows()
+
+
+@case
+def smoke_a_restore_over_the_same_files_is_refused_after_its_history_is_pruned():
+    """`HEAD` keeps its inode, so the store does not look like a copy."""
+    source = Store("main")
+    shutil.copytree(source.store, "files")
+    source.write("INSERT INTO t VALUES (2, 20)")
+    with contextlib.closing(RestartedMirror(source)) as mirror:
+        mirror.rows()
+        # A restore within 100 ms of the backup's last commit passes for that commit's write.
+        time.sleep(0.1)
+        shutil.copytree("files", source.store, dirs_exist_ok=True)
+        prune_history(source)
+
+        _, refusal = outcome(mirror)
+
+        assert "went back to a backup" in str(refusal), refusal
 
 
 @case

@@ -94,11 +94,29 @@ def smoke_a_copy_that_ends_before_its_checkpoint_takes_later_writes():
     maniac("sql", COPY, "INSERT INTO t(a) VALUES (1);" * ROWS)
     assert count_rows() == (rows + ROWS, "")
     maniac("fsck", COPY)
+    maniac("gc", COPY)
+    (pack,) = pathlib.Path("shop.maniac/chunks").glob("*.pack")
+    assert (COPY / "log" / f"{pack.name}.tail").read_bytes() == pack.read_bytes()
 
     maniac("sql", COPY, "DELETE FROM t; VACUUM")
     maniac("erase", COPY, "--yes")
     assert maniac_json("status", COPY)["store"]["warning"] is None
     assert not any(b"secret" in path.read_bytes() for path in COPY.rglob("*") if path.is_file())
+
+
+@case
+def smoke_a_copy_without_its_head_keeps_what_is_cut():
+    create_store()
+    (segment,) = pathlib.Path("shop.maniac/log").iterdir()
+    name = f"log/{segment.name}"
+    damaged = segment.read_bytes().rstrip(b"\0")[:-20]
+    copy_with(name, damaged)
+    (COPY / "HEAD").unlink()
+
+    assert count_rows()[0] == ROWS - 1
+
+    assert kept_bytes(name) == damaged
+    assert "whose log ended early" in maniac("status", COPY)
 
 
 run_case(globals())

@@ -7,7 +7,7 @@ use std::ffi::{CStr, c_char, c_int, c_void};
 use std::sync::Once;
 
 use maniac_base::Kind;
-use maniac_connection::{ConnectionError, bytes};
+use maniac_connection::{ConnectionError, InsertWatch, bytes};
 use maniac_disk::Disk;
 use maniac_disk::os::{Os, ProcessLocal};
 use maniac_sqlite_host::DraftFile;
@@ -32,6 +32,16 @@ pub(crate) enum OpenFile {
     Journal(Journal),
 }
 
+impl OpenFile {
+    fn insert_watch(&mut self) -> Option<&mut InsertWatch> {
+        match self {
+            OpenFile::Database(session) => Some(&mut session.database.connection.insert_watch),
+            OpenFile::Temporary(file) => Some(&mut file.database.insert_watch),
+            OpenFile::Draft(_) | OpenFile::Journal(_) => None,
+        }
+    }
+}
+
 /// This VFS's subclass of `sqlite3_file`.
 #[repr(C)]
 pub(crate) struct FileHandle {
@@ -40,6 +50,8 @@ pub(crate) struct FileHandle {
     /// Points to SQLite's pointer to the connection that uses the file. Null until
     /// `SQLITE_FCNTL_PDB`.
     pub connection: *mut *mut ffi::sqlite3,
+    /// For a journal, the database that it belongs to, which SQLite closes after it. Otherwise null.
+    pub journalled: *mut OpenFile,
     /// True if a lock failed with `SQLITE_BUSY` and no write lock was granted since.
     pub was_busy: bool,
     /// True if SQLite shares this file with a second connection, which may want another branch.
@@ -273,14 +285,20 @@ unsafe extern "C" fn write(
     // SAFETY: SQLite passes a buffer of `amount` bytes.
     let bytes = unsafe { std::slice::from_raw_parts(bytes.cast::<u8>(), amount as usize) };
     let offset = offset as u64;
-    // SAFETY: `file` was initialized by `open`.
+    // SAFETY: `file` was initialized by `open`. SQLite makes no call on a database while it writes
+    // that database's journal.
     unsafe {
+        let connection = connection_of(file);
+        let journalled = (*file.cast::<FileHandle>()).journalled;
         on_file(file, |file| {
             match file {
                 OpenFile::Database(session) => session.database.connection.write(bytes, offset)?,
                 OpenFile::Temporary(file) => file.run(|database| database.write(bytes, offset))?,
                 OpenFile::Draft(draft) => draft.pages().write(bytes, offset)?,
                 OpenFile::Journal(journal) => {
+                    if let Some(watch) = journalled.as_mut().and_then(OpenFile::insert_watch) {
+                        watch.observe(write_counters(connection));
+                    }
                     journal.write(bytes, offset as usize).map_err(spill_error)?
                 }
             }
@@ -342,9 +360,6 @@ unsafe extern "C" fn lock(file: *mut ffi::sqlite3_file, level: c_int) -> c_int {
             if let OpenFile::Temporary(file) = file {
                 vacuum_into::check(file.database.branch().store(), is_vacuum_into)?;
                 file.run(|database| database.lock(lock_level(level)))?;
-                if level == ffi::SQLITE_LOCK_RESERVED {
-                    file.database.insert_watch.begin(write_counters(connection));
-                }
             }
             if let OpenFile::Database(session) = file {
                 vacuum_into::check(session.database.store(), is_vacuum_into)?;
@@ -360,10 +375,11 @@ unsafe extern "C" fn lock(file: *mut ffi::sqlite3_file, level: c_int) -> c_int {
                     return Ok(ffi::SQLITE_INTERRUPT);
                 }
                 session.explain(locked)?;
-                if level == ffi::SQLITE_LOCK_RESERVED {
-                    let watch = &mut session.database.connection.insert_watch;
-                    watch.begin(write_counters(connection));
-                }
+            }
+            if level == ffi::SQLITE_LOCK_RESERVED
+                && let Some(watch) = file.insert_watch()
+            {
+                watch.begin(write_counters(connection));
             }
             Ok(ffi::SQLITE_OK)
         });

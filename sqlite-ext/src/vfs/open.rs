@@ -106,6 +106,7 @@ pub(crate) unsafe extern "C" fn open<V: OwnVfs>(
         let code = contain(ErrorSlot::of_thread, || {
             let is_database = flags & ffi::SQLITE_OPEN_MAIN_DB != 0;
             let mut connection = std::ptr::null_mut();
+            let mut journalled = std::ptr::null_mut();
             let opened = if let Some(draft) = DraftFile::take_opening() {
                 // A draft has no path, but the record of the resolved name must still be reset.
                 private_cache::opened(b"");
@@ -119,6 +120,7 @@ pub(crate) unsafe extern "C" fn open<V: OwnVfs>(
                     .cast::<FileHandle>();
                 let journal = journal_for(&*(*database).file)?;
                 connection = (*database).connection;
+                journalled = (*database).file;
                 OpenFile::Journal(journal)
             };
             if !out_flags.is_null() {
@@ -128,6 +130,7 @@ pub(crate) unsafe extern "C" fn open<V: OwnVfs>(
             let handle = file.cast::<FileHandle>();
             (*handle).file = Box::into_raw(Box::new(opened));
             (*handle).connection = connection;
+            (*handle).journalled = journalled;
             (*handle).was_busy = false;
             (*handle).is_shared = false;
             (*handle).busy_handler = BusyHandler::NONE;

@@ -130,7 +130,7 @@ pub(crate) fn print(session: &Session, given: &Policy, preview: Preview<'_>) -> 
     terminal.paragraph(
         0,
         Style::Plain,
-        "No rule resolves all conflicts without a loss. The choices are:",
+        "Only you can know the right result. The choices are:",
     )?;
     terminal.paragraph(
         4,

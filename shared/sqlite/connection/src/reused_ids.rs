@@ -5,13 +5,21 @@
 //!
 //! Pages that cannot be parsed prove nothing, and so give no record and no error.
 
+use std::cmp::Ordering;
+use std::mem;
+
 use maniac_base::{PageNo, PageSource};
 use maniac_changeset::{Item, Reader};
 use maniac_diff::Tracker;
 use maniac_sqlite_format::{
-    Database, PageKind, Schema, Table, TableKind, full_payload, has_keyword,
+    Database, PageKind, Schema, Table, TableKind, TreePage, full_payload, has_keyword,
 };
 use maniac_store::ReusedIds;
+
+/// The number of inserts that are examined in one transaction.
+const MAX_INSERTS: usize = 16;
+/// A transaction that writes more pages is not examined, because that would read them all again.
+const MAX_PAGES: usize = 256;
 
 /// What SQLite counts of a connection's writes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -22,18 +30,15 @@ pub struct WriteCounters {
     pub last_rowid: i64,
 }
 
-/// Compares a connection's counters at the start of a transaction with those at its commit.
+/// Collects the rowids that a transaction inserts, as far as the connection's counters show them.
 #[derive(Default)]
 pub struct InsertWatch {
-    at_start: Option<WriteCounters>,
-    last_insert: Option<LastInsert>,
-}
-
-/// The last insert of a transaction. SQLite does not say into which table it went.
-#[derive(Clone, Copy)]
-struct LastInsert {
-    rowid: i64,
-    /// The number of times that the transaction has inserted, updated or deleted a row.
+    /// The count of changes at the start, and the last rowid that was seen. `None` between
+    /// transactions.
+    counters: Option<WriteCounters>,
+    /// SQLite does not say into which tables these went.
+    rowids: Vec<i64>,
+    /// The number of times that the finished transaction has inserted, updated or deleted a row.
     changes: u32,
 }
 
@@ -49,69 +54,86 @@ pub(crate) struct CommitPages<'a> {
 impl InsertWatch {
     /// Takes the counters when the connection gets the write lock.
     pub fn begin(&mut self, counters: WriteCounters) {
-        self.at_start = Some(counters);
-        self.last_insert = None;
+        self.counters = Some(counters);
+        self.rowids.clear();
+        self.changes = 0;
+    }
+
+    /// Takes the counters when SQLite is about to change another page. That shows the last insert
+    /// into a table before the transaction goes on to the next table.
+    pub fn observe(&mut self, now: WriteCounters) {
+        // An unchanged rowid may be that of an earlier transaction.
+        if let Some(counters) = &mut self.counters
+            && counters.last_rowid != now.last_rowid
+            && self.rowids.len() < MAX_INSERTS
+        {
+            counters.last_rowid = now.last_rowid;
+            self.rowids.push(now.last_rowid);
+        }
     }
 
     /// Takes the counters just before the commit.
-    pub fn end(&mut self, counters: WriteCounters) {
-        let Some(at_start) = self.at_start.take() else {
-            return;
-        };
-        let changes = counters.changes.wrapping_sub(at_start.changes);
-        // An unchanged rowid may be that of an earlier transaction. A replacement is two changes.
-        if counters.last_rowid != at_start.last_rowid && changes >= 2 {
-            self.last_insert = Some(LastInsert {
-                rowid: counters.last_rowid,
-                changes,
-            });
+    pub fn end(&mut self, now: WriteCounters) {
+        self.observe(now);
+        if let Some(counters) = self.counters.take() {
+            self.changes = now.changes.wrapping_sub(counters.changes);
         }
     }
 
     /// Returns the tables whose last row the transaction has deleted and inserted anew.
     pub(crate) fn take_reused_ids(&mut self, pages: CommitPages<'_>) -> ReusedIds {
-        let Some(insert) = self.last_insert.take() else {
+        let changes = mem::take(&mut self.changes) as usize;
+        // A deletion and an insert are two changes.
+        if changes < 2 || self.rowids.is_empty() || pages.written.len() > MAX_PAGES {
             return ReusedIds::new();
-        };
-        replaced_by(insert, pages).unwrap_or_default()
+        }
+        replaced_by(mem::take(&mut self.rowids), changes, pages).unwrap_or_default()
     }
 }
 
-/// Returns the tables in which `insert` has taken the id of the last row.
-fn replaced_by(insert: LastInsert, pages: CommitPages<'_>) -> Option<ReusedIds> {
+/// Returns the tables in which one of the inserted `rowids` is the id of the former last row.
+fn replaced_by(mut rowids: Vec<i64>, changes: usize, pages: CommitPages<'_>) -> Option<ReusedIds> {
     let before = Database::open(pages.before).ok()??;
     let after = Database::open(pages.after).ok()??;
 
     // Nearly every insert has given a page a new rowid, which explains it without any schema.
-    let mut has_candidate = false;
+    let mut old_rowids = Vec::new();
     for &no in pages.written.iter().rev() {
-        if has_rowid(&after, no, insert.rowid) {
-            if !has_rowid(&before, no, insert.rowid) {
-                return None;
+        let Some(new_leaf) = table_leaf(&after, no) else {
+            continue;
+        };
+        rowids.retain(|&rowid| {
+            if !has_rowid(&new_leaf, rowid) {
+                return true;
             }
-            has_candidate = true;
+            old_rowids.push(rowid);
+            table_leaf(&before, no).is_some_and(|old_leaf| has_rowid(&old_leaf, rowid))
+        });
+        if rowids.is_empty() {
+            return None;
         }
     }
-    if !has_candidate {
+    rowids.retain(|rowid| old_rowids.contains(rowid));
+    if rowids.is_empty() {
         return None;
     }
 
-    // So the row has an id that the transaction began with. SQLite reuses only the largest one.
+    // These rows have ids that the transaction began with. SQLite reuses only the largest one.
     let schema = Schema::read(pages.after).ok()?;
     let mut reused_ids = ReusedIds::new();
     for table in tables_with_ids(&schema) {
-        let is_last = after.last_rowid(table.root).ok()? == Some(insert.rowid);
-        if is_last
+        if let Some(last) = after.last_rowid(table.root).ok()?
+            && rowids.contains(&last)
             && !has_keyword(&table.sql, "autoincrement")
-            && record(&before, table, insert.rowid) != record(&after, table, insert.rowid)
+            && record(&before, table, last) != record(&after, table, last)
         {
-            reused_ids.insert(table.name.to_string(), insert.rowid);
+            reused_ids.insert(table.name.to_string(), last);
         }
     }
 
     // `INSERT OR REPLACE` is a way to update a row. It counts as one change, whereas a deletion
     // and an insert count as two.
-    if reused_ids.is_empty() || net_changes(pages)? >= insert.changes as usize {
+    if reused_ids.is_empty() || net_changes(pages)? >= changes {
         return None;
     }
     Some(reused_ids)
@@ -149,18 +171,18 @@ fn tables_with_ids(schema: &Schema) -> impl Iterator<Item = &Table> {
     tables.filter(|table| table.kind == TableKind::Ordinary && table.rowid_alias.is_some())
 }
 
-/// Returns true if a page is a leaf of some table, and has this rowid.
-fn has_rowid(database: &Database<'_>, no: PageNo, rowid: i64) -> bool {
-    let Ok(page) = database.tree_page(no, no, 0) else {
-        return false;
+/// Returns a page if it is a leaf of some table.
+fn table_leaf<'s>(database: &Database<'s>, no: PageNo) -> Option<TreePage<'s>> {
+    let page = database.tree_page(no, no, 0).ok()?;
+    (page.kind() == PageKind::LeafTable).then_some(page)
+}
+
+fn has_rowid(leaf: &TreePage<'_>, rowid: i64) -> bool {
+    let compare = |offset: &[u8; 2]| match leaf.cell_at(u16::from_be_bytes(*offset).into()) {
+        Ok(cell) => cell.rowid.cmp(&rowid),
+        Err(_) => Ordering::Less,
     };
-    if page.kind() != PageKind::LeafTable {
-        return false;
-    }
-    // The rowids ascend, and a new one is usually the last.
-    let descending = (0..page.cell_count()).rev();
-    let mut rowids = descending.filter_map(|index| Some(page.cell(index).ok()?.rowid));
-    rowids.find(|other| *other <= rowid) == Some(rowid)
+    leaf.cell_offsets().binary_search_by(compare).is_ok()
 }
 
 /// Returns the size of a page of a table, and `None` for any other page. An interior page counts

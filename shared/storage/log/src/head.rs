@@ -351,9 +351,14 @@ impl Head {
         }
     }
 
-    /// Returns true if nothing was appended since this head was rebuilt from a standalone log.
+    /// Returns true if nothing was appended since a standalone log was recovered.
     pub(crate) fn is_recovered(&self) -> bool {
         self.words().appending.load(SeqCst) & RECOVERED != 0
+    }
+
+    /// Makes the next entry the first one after a recovery, although the head was not rebuilt.
+    pub fn mark_recovered(&self) {
+        self.writable_words().appending.fetch_or(RECOVERED, SeqCst);
     }
 
     /// The caller holds the append lock.

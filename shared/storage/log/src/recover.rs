@@ -213,14 +213,17 @@ fn find_end(
     }
 
     // Decide whether the rest is a torn tail, or lost data.
-    let old_head = read_stale_head(disk, path, id).unwrap_or_default();
+    let old_head = read_stale_head(disk, path, id);
+    // A copy that was interrupted may have no `HEAD`.
+    let may_be_copy = old_head.is_none_or(|old_head| old_head.copied);
+    let old_head = old_head.unwrap_or_default();
     if !ends_early(&segment, end.position, &old_head)? {
         check_no_data_loss(&segment, end, &old_head)?;
     }
 
     if mode.is_writable() {
         let has_tail = !segment.is_zero_from(end.position)?;
-        if old_head.copied && (has_tail || old_head.durable > end.version) {
+        if may_be_copy && (has_tail || old_head.durable > end.version) {
             keep_tail(disk, path, &segment, end)?;
         }
         if has_tail {

@@ -1,12 +1,17 @@
 //! Prepares the first opening of a store that `cp` or `tar` has copied, and reports what it lacks.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
+use maniac_base::Version;
+use maniac_chunk::pack_path;
 use maniac_log::{LockFile, LockName, Log, TAIL_SUFFIX, kept_tails, needs_recovery};
 
+use crate::epoch::pack_directory;
 use crate::error::StoreError;
 use crate::files::remove_file;
 use crate::manifests::catalog;
+use crate::manifests::manifest::Manifest;
 
 /// Examines a log that was opened for reading before its recovery. Returns a warning if it is a
 /// copy that lacks commits of its original.
@@ -44,6 +49,7 @@ pub(crate) fn prepare(log: &Log) -> Result<Option<String>, StoreError> {
         return Err(StoreError::corrupt(&path, end.position, reason));
     }
     if lock.is_some() && !later.is_empty() {
+        set_aside_packs(log, &later)?;
         for version in &later {
             let kept = format!("log/{:016x}.manifest{TAIL_SUFFIX}", version.0);
             let kept = log.path().join(kept);
@@ -60,6 +66,33 @@ pub(crate) fn prepare(log: &Log) -> Result<Option<String>, StoreError> {
         "{} is a copy whose log ends at version {last}, but its original had reached version {reached}",
         log.path().display()
     )))
+}
+
+/// Moves the packs that only the `later` checkpoints use, or garbage collection would delete them.
+fn set_aside_packs(log: &Log, later: &[Version]) -> Result<(), StoreError> {
+    let mut packs = BTreeSet::new();
+    for version in later {
+        if let Ok(manifest) = Manifest::read(log, *version) {
+            packs.extend(manifest.packs);
+        }
+    }
+    for version in catalog::versions(log)? {
+        if later.contains(&version) {
+            continue;
+        }
+        // An unreadable manifest may use any pack, so all of them stay.
+        let Ok(manifest) = Manifest::read(log, version) else {
+            return Ok(());
+        };
+        packs.retain(|number| !manifest.packs.contains(number));
+    }
+    for number in packs {
+        let kept = log
+            .path()
+            .join(format!("log/{number:08x}.pack{TAIL_SUFFIX}"));
+        set_aside(log, &pack_path(&pack_directory(log), number), &kept)?;
+    }
+    Ok(())
 }
 
 /// Moves a file durably, if it exists.
@@ -80,11 +113,11 @@ fn set_aside(log: &Log, from: &Path, to: &Path) -> Result<(), StoreError> {
 /// Returns the warning of the status, for as long as the store keeps what was cut from it.
 pub(crate) fn warning(log: &Log) -> Result<Option<String>, StoreError> {
     let tails = kept_tails(&**log.disk(), log.path())?;
-    Ok(tails.first().map(|tail| {
+    Ok((!tails.is_empty()).then(|| {
         format!(
-            "this store is a copy whose log ended early, so it may lack commits of its original. {} has \
-             the rest; deleting the files log/*{TAIL_SUFFIX} ends this warning",
-            tail.display()
+            "this store is a copy whose log ended early, so it may lack commits of its original. The files \
+             {}/*{TAIL_SUFFIX} have the rest; deleting them ends this warning",
+            log.path().join("log").display()
         )
     }))
 }

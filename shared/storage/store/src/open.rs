@@ -23,6 +23,7 @@ use crate::key_rotation::{KeyRotation, WhenBusy};
 use crate::limits::Limits;
 use crate::open_state::OpenState;
 use crate::outdated_files;
+use crate::recoveries::SegmentChange;
 use crate::replication::install::{finish_interrupted_install, publish_checkpoint};
 use crate::replication::partial::{ORIGIN, PartialDiskOpener, disk_at};
 use crate::scheduler::ReencryptionScheduler;
@@ -228,7 +229,9 @@ impl Store {
         // checkpoint from another node, or before `HEAD` recorded its newest checkpoint as visible.
         finish_interrupted_install(&log)?;
         publish_checkpoint(&log)?;
+        let segment_change = SegmentChange::read(&log);
         let store = Store::from_state(OpenState::new(log, options.limits)?, options)?;
+        segment_change.detect_restore(store.log(), store.last_time_ms());
         // If that took long, a checkpoint is written when the store is closed.
         Checkpointer::new(&store).record_opening();
         Ok(store)

@@ -5,10 +5,36 @@
 //! first entry after each recovery.
 
 use maniac_base::{LittleEndian, Version};
-use maniac_log::Header;
+use maniac_log::{Header, Log, segment_path};
 
 /// The number of recoveries that a store remembers.
 const MAX_RECOVERIES: usize = 1000;
+
+/// The time after a commit within which its write to the log is taken to be complete.
+const WRITE_MS: i64 = 100;
+
+/// The time at which the last segment of a log has changed, in milliseconds since the Unix epoch.
+pub(crate) struct SegmentChange(Option<i64>);
+
+impl SegmentChange {
+    /// Call this before the log is indexed, so that a concurrent commit cannot be later.
+    pub(crate) fn read(log: &Log) -> SegmentChange {
+        let path = segment_path(log.path(), log.head().end().segment);
+        let stat = log.disk().stat(&path).ok();
+        SegmentChange(stat.map(|stat| (stat.changed_ns / 1_000_000) as i64))
+    }
+
+    /// Notes a recovery if something other than the last commit has written the segment.
+    ///
+    /// A restore by `tar` or `cp` may give `HEAD` its former inode, so that it passes for the
+    /// original. No tool can preserve a file's time of change. A needless note does no harm.
+    pub(crate) fn detect_restore(self, log: &Log, last_commit_ms: i64) {
+        let is_rewritten = self.0 > Some(last_commit_ms.saturating_add(WRITE_MS));
+        if is_rewritten && log.visible() > Version(0) && log.is_writable() && !log.is_replica() {
+            log.head().mark_recovered();
+        }
+    }
+}
 
 /// The first entry after a copy, a restore or a reboot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
