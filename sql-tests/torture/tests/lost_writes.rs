@@ -43,6 +43,7 @@ fn stop_again_and_again(synchronous: &str, seed: u64) -> (usize, usize) {
         prepare(&store).unwrap();
 
         let mut acknowledged = Acknowledged::new();
+        let mut has_lost_head = false;
         for _ in 0..rounds()
             .saturating_sub(rounds_done)
             .clamp(1, ROUNDS_PER_STORE)
@@ -67,6 +68,7 @@ fn stop_again_and_again(synchronous: &str, seed: u64) -> (usize, usize) {
                 std::fs::remove_file(faults.notes()).unwrap();
             }
 
+            has_lost_head |= !store.join("HEAD").exists();
             if synchronous == "FULL" {
                 acknowledged.extend(acknowledged_now);
             }
@@ -75,7 +77,7 @@ fn stop_again_and_again(synchronous: &str, seed: u64) -> (usize, usize) {
                 &acknowledged,
                 &format!("round {rounds_done}, {synchronous}"),
             );
-            nothing_is_left_over(&store);
+            nothing_is_left_over(&store, has_lost_head);
             rounds_done += 1;
         }
     }
@@ -86,11 +88,13 @@ fn stop_again_and_again(synchronous: &str, seed: u64) -> (usize, usize) {
     (acknowledged_in_all, lost)
 }
 
-/// What a large transaction had begun to write into a segment of its own is gone.
-fn nothing_is_left_over(store: &Path) {
+/// What a large transaction had begun to write into a segment of its own is gone. A store that
+/// has lost `HEAD` cannot be told from an interrupted copy, and so keeps its torn tail.
+fn nothing_is_left_over(store: &Path, has_lost_head: bool) {
     for file in std::fs::read_dir(store.join("log")).unwrap() {
         let name = file.unwrap().file_name().into_string().unwrap();
-        assert!(name.ends_with(".wals"), "{name} was left over");
+        let is_kept = has_lost_head && name.ends_with(".tail");
+        assert!(name.ends_with(".wals") || is_kept, "{name} was left over");
     }
 }
 

@@ -115,7 +115,7 @@ pub(crate) fn warning(log: &Log) -> Result<Option<String>, StoreError> {
     let tails = kept_tails(&**log.disk(), log.path())?;
     Ok((!tails.is_empty()).then(|| {
         format!(
-            "this store is a copy whose log ended early, so it may lack commits of its original. The files \
+            "this is a copied or recovered store whose log ended early, so it may lack commits. The files \
              {}/*{TAIL_SUFFIX} have the rest; deleting them ends this warning",
             log.path().join("log").display()
         )
