@@ -7,7 +7,7 @@ use std::time::Duration;
 use maniac_base::{Backoff, Version};
 use maniac_model::error::{Error, Result};
 use maniac_model::schema::{Mapping, Mappings, MirrorTable};
-use maniac_model::source::{Commit, Source};
+use maniac_model::source::{Commit, Source, SourceTable};
 use maniac_sink::state::StoredOptions;
 use maniac_sink::tiered::TieredSink;
 use maniac_sink::{
@@ -163,6 +163,17 @@ impl Applier {
 
     pub(crate) fn state(&self) -> &MirrorState {
         &self.state
+    }
+
+    /// Returns the source tables at a version that the mirror's selection includes.
+    pub(crate) fn selected_tables(&self, at: Version) -> Result<Vec<SourceTable>> {
+        let tables = self.source.tables(at)?;
+        Ok(self.state.mapper.select(&self.options.selection, tables))
+    }
+
+    /// Makes the sink read the tables as they are now.
+    pub(crate) fn refresh_sink(&mut self) -> Result<()> {
+        self.sink.refresh(&self.state.tables)
     }
 
     pub(crate) fn rejects(&self) -> &Rejects {

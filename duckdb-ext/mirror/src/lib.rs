@@ -25,7 +25,7 @@
 //!   execute/    carries a plan out through the sink, with the rows that convert/ prepares
 //! ```
 //!
-//! `state/` describes the mirror's contents in memory, `bootstrap/` attaches it, and `worker/`
+//! `state/` describes the mirror's contents in memory, `attach/` attaches it, and `worker/`
 //! decides when it works. Each other folder is a feature beside these.
 //!
 //! These terms have no type of their own in this crate:
@@ -41,8 +41,8 @@
 #![warn(missing_docs)]
 
 mod applier;
+mod attach;
 mod audit;
-mod bootstrap;
 mod branches;
 mod convert;
 mod definition;
@@ -59,6 +59,7 @@ mod pipeline;
 mod plan;
 mod privacy;
 mod read;
+mod role;
 mod routing;
 mod source_views;
 mod state;
@@ -70,11 +71,11 @@ mod time_travel;
 mod worker;
 
 pub use applier::Applier;
+pub use attach::named_tables::check_selected;
+pub use attach::overlay::{ForkTables, ForkedMirror, fork};
+pub use attach::run::attach;
+pub use attach::summary::MirrorSummary;
 pub use audit::verify::{Verified, check_tables, restart_corrected, verify};
-pub use bootstrap::attach::attach;
-pub use bootstrap::named_tables::check_selected;
-pub use bootstrap::overlay::{ForkTables, ForkedMirror, fork};
-pub use bootstrap::summary::MirrorSummary;
 pub use branches::{AllBranchesQuery, BranchDifference};
 pub use convert::expressions::check_deterministic;
 pub use evolution::driver::{EvolutionStatus, Evolver};
@@ -82,10 +83,11 @@ pub use execute::copy::{CopyJob, CopyOutput, CopyProgress};
 pub use execute::load::LoadObserver;
 pub use execute::stats::{LoadedTable, WriteStats};
 pub use lake::erasure::{ErasureOptions, Rewritten};
-pub use mirror::{DesiredState, Mirror, TierRole};
+pub use mirror::{DesiredState, Mirror};
 pub use options::{BatchOptions, MirrorOptions};
 pub use pipeline::Pipeline;
 pub use privacy::mask::register_mask;
+pub use role::Role;
 pub use routing::RouteServer;
 pub use source_views::SourceView;
 pub use state::AlteredColumn;

@@ -21,6 +21,7 @@ use crate::applier::Applier;
 use crate::execute::copy::CopyProgress;
 use crate::options::BatchOptions;
 use crate::pipeline::Pipeline;
+use crate::role::Role;
 use crate::status::report::{Report, RunState};
 use crate::worker::scheduler::Health;
 
@@ -46,14 +47,6 @@ pub(crate) enum WorkOutcome<T> {
 /// Work that a caller asks the worker to run between two batches.
 pub(crate) type Command = Box<dyn FnOnce(&mut Pipeline) + Send>;
 
-/// The role of a mirror within a [tiered mirror](maniac_sink::tiered).
-pub enum TierRole {
-    /// The hot tier, which users address by name. It holds the lake tier.
-    Hot(Arc<TierLink>, Arc<Mirror>),
-    /// The lake tier.
-    Lake(Arc<TierLink>),
-}
-
 /// The shared handle of an attached mirror. The worker thread owns the [`Pipeline`]; other threads
 /// read the report and send commands.
 ///
@@ -73,8 +66,10 @@ pub struct Mirror {
     /// The lock that lets only one of this instance's mirrors work in a lake at a time. `None` for
     /// native tables.
     pub lake_lock: Option<Arc<Mutex<()>>>,
-    /// `None` unless the mirror is tiered.
-    pub tier_role: Option<TierRole>,
+    /// Says whether the target has the whole mirror, or one of its tiers.
+    pub role: Role,
+    /// The handle of a hot tier's lake tier.
+    lake_tier: Option<Arc<Mirror>>,
     /// The source and the options of the attach, including the key file.
     pub attachment: Attachment,
     /// Names the materialized view that the thread is computing. Set when the thread starts.
@@ -119,7 +114,6 @@ impl Mirror {
         settings: BatchOptions,
         source: Arc<dyn Source>,
         lake_lock: Option<Arc<Mutex<()>>>,
-        tier_role: Option<TierRole>,
     ) -> Mirror {
         let Identity { location, .. } = source.identity();
         Mirror {
@@ -129,7 +123,8 @@ impl Mirror {
             settings,
             source,
             lake_lock,
-            tier_role,
+            role: Role::Whole,
+            lake_tier: None,
             activity: OnceLock::new(),
             attachment,
             waker: OnceLock::new(),
@@ -140,12 +135,18 @@ impl Mirror {
         }
     }
 
+    /// Makes this mirror the hot tier above `lake`.
+    #[must_use]
+    pub fn above(mut self, mut lake: Mirror, link: &Arc<TierLink>) -> Mirror {
+        lake.role = Role::LakeTier(link.clone());
+        self.role = Role::HotTier(link.clone());
+        self.lake_tier = Some(Arc::new(lake));
+        self
+    }
+
     /// Returns the link and the lake tier, if this is the hot tier of a tiered mirror.
     pub fn tiers(&self) -> Option<(&Arc<TierLink>, &Arc<Mirror>)> {
-        match &self.tier_role {
-            Some(TierRole::Hot(link, lake)) => Some((link, lake)),
-            _ => None,
-        }
+        self.role.link().zip(self.lake_tier.as_ref())
     }
 
     /// Returns this mirror if it is in a lake, or else its lake tier.
@@ -259,14 +260,6 @@ impl Mirror {
             failures: retry.map_or(0, |retry| retry.failures),
             is_stuck: stuck.is_some(),
             is_urgent: inner.is_urgent(),
-        }
-    }
-
-    /// Returns the link to the hot tier, if this is the lake tier of a tiered mirror.
-    pub(crate) fn lake_tier_link(&self) -> Option<&Arc<TierLink>> {
-        match &self.tier_role {
-            Some(TierRole::Lake(link)) => Some(link),
-            _ => None,
         }
     }
 

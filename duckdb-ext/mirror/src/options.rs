@@ -1,19 +1,18 @@
 //! Defines the options with which a mirror is attached.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use maniac_model::config::{Attachment, Options};
 use maniac_model::schema::{Mappings, OnMismatch, Selection};
 use maniac_sink::MaintenanceChange;
-use maniac_sink::tiered::TierLink;
 
-use crate::bootstrap::overlay::ForkTables;
+use crate::attach::overlay::ForkTables;
 
 /// The longest interval between two batches, unless the user sets one.
 pub(crate) const MAX_BATCH_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The options of one `maniac_attach` call. An option that is not set keeps its stored value.
+#[derive(Default)]
 pub struct MirrorOptions {
     /// The source and the options that the mirror stores for a later call.
     pub attachment: Attachment,
@@ -29,8 +28,6 @@ pub struct MirrorOptions {
     pub mappings: Option<Mappings>,
     /// Forks the mirror that a new mirror overlays. It is not called for an existing mirror.
     pub over: Option<ForkTables>,
-    /// The link between the tiers of a tiered mirror. The lake tier must be attached first.
-    pub link: Option<Arc<TierLink>>,
     /// Reloads all tables, even if they were loaded from a different source.
     pub resync: bool,
 }

@@ -20,13 +20,17 @@ use maniac_model::schema::{
 };
 use maniac_model::sql::{Joined, Name, Sql, literal, sql};
 
+/// The format of a mirror's stored state. State without a number counts as format 0.
+pub const FORMAT: u32 = 1;
 /// Ends the type of a column in `_maniac_columns`, if it has read numbers as times.
 const FROM_NUMBERS: &str = " FROM NUMBERS";
 
 /// The *state row*: the single row of `_maniac_state`, which records a mirror's source, its applied
 /// version and its [`Owner`](crate::Owner).
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct StateRow {
+    /// The format of all that the mirror stores. It is at most [`FORMAT`].
+    pub format: u32,
     /// The id of the source store.
     pub store: String,
     /// The id of the mirrored branch.
@@ -50,23 +54,17 @@ pub struct StateRow {
     pub selection: Selection,
     /// The policy for type mismatches.
     pub on_mismatch: OnMismatch,
-    /// The source and the other options, as JSON. An earlier release did not store them.
-    attachment: Option<String>,
+    /// The source and the other options, as JSON. State of format 0 may lack them.
+    pub attachment_json: Option<String>,
 }
 
 impl StateRow {
-    /// Returns false if an earlier release has attached the mirror last, and so has stored neither
-    /// an absolute source nor most options.
-    pub(crate) fn has_attachment(&self) -> bool {
-        self.attachment.is_some()
-    }
-
     /// Returns the source and all options with which the mirror was last attached.
     ///
     /// # Errors
     /// Fails with the reason if the stored text is not valid.
     pub fn attachment(&self) -> std::result::Result<Attachment, serde_json::Error> {
-        let mut attachment = match &self.attachment {
+        let mut attachment = match &self.attachment_json {
             Some(text) => serde_json::from_str(text)?,
             None => Attachment::default(),
         };
@@ -341,16 +339,35 @@ pub fn rebase(connection: &Connection, version: Version, selection: &Selection) 
 /// Reads the state row of an existing mirror.
 ///
 /// # Errors
-/// Returns [`Error::Gone`] if the table is missing, and an input error if it is otherwise
-/// unreadable or invalid.
+/// Returns [`Error::Gone`] if the table is missing, [`Error::NewerFormat`] if a later release has
+/// written it, and an input error if it is otherwise unreadable or invalid.
 pub fn read(session: &Session, target: &Target) -> Result<StateRow> {
-    // The table of an earlier release lacks `thin_after_s` and `attachment`. The union with an
-    // empty relation adds them as NULLs.
+    let state = read_row(session, target);
+    let format = match &state {
+        Ok(state) => state.format,
+        // A newer format may have other columns, so ask for its number alone.
+        Err(_) => {
+            let table = target.table(STATE_TABLE);
+            let format = session.parsed_value(&sql!("SELECT max(format)::VARCHAR FROM {table}"));
+            format.unwrap_or_default().unwrap_or_default()
+        }
+    };
+    if format > FORMAT {
+        return Err(Error::NewerFormat(format!(
+            "{} has its state in format {format}, and this build reads formats up to {FORMAT}: upgrade Maniac",
+            target.display_name()
+        )));
+    }
+    state
+}
+
+fn read_row(session: &Session, target: &Target) -> Result<StateRow> {
+    // The union with an empty relation adds the columns that format 0 may lack, as NULLs.
     let rows = session.query(&sql!(
-        "SELECT store, branch_id::VARCHAR, branch, source, version::VARCHAR, epoch_ms(committed)::VARCHAR, \
+        "SELECT format::VARCHAR, store, branch_id::VARCHAR, branch, source, version::VARCHAR, epoch_ms(committed)::VARCHAR, \
          open_since::VARCHAR, thin_after_s::VARCHAR, maintain_every_s::VARCHAR, keep_snapshots_s::VARCHAR, \
          owner, selection, on_mismatch, attachment \
-         FROM (FROM {} UNION ALL BY NAME SELECT 0 AS thin_after_s, '' AS attachment WHERE false)",
+         FROM (FROM {} UNION ALL BY NAME SELECT 0 AS format, 0 AS thin_after_s, '' AS attachment WHERE false)",
         target.table(STATE_TABLE)
     ));
     let rows = rows.map_err(|error| unreadable(session, target, &error))?;
@@ -368,8 +385,9 @@ pub fn read(session: &Session, target: &Target) -> Result<StateRow> {
     parse_state_row(Row::from(row)).map_err(|_| invalid())
 }
 
-/// Reads the columns of the query in [`read`].
+/// Reads the columns of the query in [`read_row`].
 fn parse_state_row(mut row: Row) -> Result<StateRow> {
+    let format = row.optional()?.unwrap_or_default();
     let store = row.get()?;
     let branch_id = row.get()?;
     let branch = row.get()?;
@@ -390,6 +408,7 @@ fn parse_state_row(mut row: Row) -> Result<StateRow> {
     let selection = Selection::from_text(&row.get::<String>()?)
         .ok_or_else(|| Error::input("the selection of tables is not valid"))?;
     Ok(StateRow {
+        format,
         store,
         branch_id,
         branch,
@@ -401,7 +420,7 @@ fn parse_state_row(mut row: Row) -> Result<StateRow> {
         owner,
         selection,
         on_mismatch: row.get()?,
-        attachment: row.optional()?,
+        attachment_json: row.optional()?,
     })
 }
 
@@ -440,7 +459,8 @@ pub fn create(connection: &Connection, version: Version, options: &StoredOptions
     session.run(&sql!(
         "CREATE TABLE {} (source VARCHAR, store VARCHAR, branch VARCHAR, branch_id BIGINT, version BIGINT, \
          open_since BIGINT, thin_after_s BIGINT, maintain_every_s BIGINT, keep_snapshots_s BIGINT, \
-         committed TIMESTAMP, owner VARCHAR, selection VARCHAR, on_mismatch VARCHAR, attachment VARCHAR)",
+         committed TIMESTAMP, owner VARCHAR, selection VARCHAR, on_mismatch VARCHAR, attachment VARCHAR, \
+         format BIGINT)",
         target.table(STATE_TABLE)
     ))?;
     session.run(&sql!(
@@ -449,7 +469,7 @@ pub fn create(connection: &Connection, version: Version, options: &StoredOptions
         target.table(COLUMNS_TABLE)
     ))?;
     session.run(&sql!(
-        "INSERT INTO {} VALUES ({}, {}, {}, {}, {version}, NULL, {}, {}, {}, {}, {}, {}, {}, {})",
+        "INSERT INTO {} VALUES ({}, {}, {}, {}, {version}, NULL, {}, {}, {}, {}, {}, {}, {}, {}, {FORMAT})",
         target.table(STATE_TABLE),
         literal(&identity.location),
         literal(&identity.store),
@@ -606,32 +626,15 @@ pub fn claim(connection: &Connection, read: &StateRow, options: &StoredOptions) 
         ..
     } = connection;
     let table = target.table(STATE_TABLE);
-
-    // The table of an earlier release may lack these two columns.
-    let mut thinning = Sql::default();
-    if options.maintenance.thin_after != read.maintenance.thin_after {
-        session.run(&sql!(
-            "ALTER TABLE {table} ADD COLUMN IF NOT EXISTS thin_after_s BIGINT"
-        ))?;
-        thinning = sql!(
-            ", thin_after_s = {}",
-            options.maintenance.thin_after.as_secs()
-        );
-    }
-    if !read.has_attachment() {
-        session.run(&sql!(
-            "ALTER TABLE {table} ADD COLUMN IF NOT EXISTS attachment VARCHAR"
-        ))?;
-    }
-
     let updated = session.run(&sql!(
         "UPDATE {table} SET owner = {}, maintain_every_s = {}, keep_snapshots_s = {}, on_mismatch = {}, \
-         attachment = {}{thinning} WHERE owner = {}",
+         attachment = {}, thin_after_s = {} WHERE owner = {}",
         literal(&owner.token()),
         options.maintenance.every.as_secs(),
         options.maintenance.keep.as_secs(),
         literal(&options.on_mismatch.to_string()),
         options.attachment_literal(connection)?,
+        options.maintenance.thin_after.as_secs(),
         literal(&read.owner),
     ))?;
     if updated != 1 {
@@ -643,17 +646,39 @@ pub fn claim(connection: &Connection, read: &StateRow, options: &StoredOptions) 
     Ok(())
 }
 
+/// Gives the table of a state row the columns that format 0 may lack. The format stays 0.
+///
+/// # Errors
+/// Fails if DuckDB rejects a statement.
+pub fn add_missing_columns(session: &Session, target: &Target, state: &StateRow) -> Result<()> {
+    if state.format > 0 {
+        return Ok(());
+    }
+    let table = target.table(STATE_TABLE);
+    for column in ["thin_after_s BIGINT", "attachment VARCHAR", "format BIGINT"] {
+        session.run(&sql!(
+            "ALTER TABLE {table} ADD COLUMN IF NOT EXISTS {column}"
+        ))?;
+    }
+    Ok(())
+}
+
+/// Records that the mirror's state has the current format.
+///
+/// # Errors
+/// Returns [`Error::Fenced`] if another applier has taken over. Also fails if DuckDB rejects the
+/// statement.
+pub fn write_format(connection: &Connection) -> Result<()> {
+    update_row(connection, &sql!("format = {FORMAT}"), &Sql::new("true"))
+}
+
 /// Replaces the column `attachment` of a mirror that does not run.
 ///
 /// # Errors
 /// Fails if DuckDB rejects a statement.
 pub fn write_attachment(session: &Session, target: &Target, attachment: &Attachment) -> Result<()> {
     let table = target.table(STATE_TABLE);
-    if !read(session, target)?.has_attachment() {
-        session.run(&sql!(
-            "ALTER TABLE {table} ADD COLUMN IF NOT EXISTS attachment VARCHAR"
-        ))?;
-    }
+    add_missing_columns(session, target, &read(session, target)?)?;
     let text = serde_json::to_string(attachment).map_err(Error::source)?;
     session.run(&sql!("UPDATE {table} SET attachment = {}", literal(&text)))?;
     Ok(())

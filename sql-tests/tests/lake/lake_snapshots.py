@@ -697,7 +697,8 @@ def smoke_earlier_release():
     old = shop.client()
     old(f"""DELETE FROM __ducklake_metadata_lake.ducklake_metadata WHERE key = 'data_inlining_row_limit';
         DETACH lake; ATTACH 'ducklake:lake.ducklake' AS lake (DATA_INLINING_ROW_LIMIT 200); USE lake.shop;
-        ALTER TABLE _maniac_state DROP thin_after_s; ALTER TABLE _maniac_views DROP partition_by;
+        ALTER TABLE _maniac_state DROP format; ALTER TABLE _maniac_state DROP thin_after_s;
+        ALTER TABLE _maniac_views DROP partition_by;
         UPDATE _maniac_state SET version = {opened_at}, open_since = {since};
         UPDATE _maniac_config SET config = config || e'\\n[maintenance]\\ndirect_writes = true';
         UPDATE past SET n = n WHERE id < 9; UPDATE t SET n = n WHERE id = 9; DELETE FROM log WHERE id = 1""")

@@ -20,7 +20,7 @@ pub(crate) fn check_new_mirror(session: &Session, mirror: &Mirror) -> Result<()>
         return Ok(());
     }
 
-    let hot = mirror.lake_tier_link().map(|link| &link.hot);
+    let hot = mirror.role.lake_tier_link().map(|link| &link.hot);
     for target in [&mirror.target].into_iter().chain(hot) {
         if is_plain(session, target)? {
             let remedy = match target.as_lake() {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use maniac_model::error::Result;
 use maniac_model::sql::Name;
 use maniac_sink::tiered::{LakeInventory, LakeTable, StoredDefinition, TierLink};
-use maniac_sink::{CatalogFiles, Connection, Target, snapshot_at_version};
+use maniac_sink::{CatalogFiles, Connection, snapshot_at_version};
 
 use crate::applier::Applier;
 use crate::tiers::lake_definition::{self, StoreOutcome};
@@ -39,10 +39,6 @@ impl LakeTier {
             next_file: i64::MAX,
             planner: TierPlanner::default(),
         }
-    }
-
-    pub(crate) fn hot_target(&self) -> &Target {
-        &self.link.hot
     }
 
     /// Sends the hot tier a new inventory. It does so even if a tiering rule fails.

@@ -7,7 +7,7 @@ use maniac_base::Version;
 use maniac_model::error::Result;
 use maniac_sink::Discontinuity;
 
-use crate::bootstrap::attach::reattach;
+use crate::attach::run::recover;
 use crate::mirror::Mirror;
 use crate::pipeline::Pipeline;
 use crate::state::MirrorState;
@@ -104,7 +104,7 @@ impl LakeWatch {
         let former = self
             .former
             .get_or_insert_with(|| pipeline.applier.state().clone());
-        if let Err(error) = reattach(pipeline, mirror, former, reason) {
+        if let Err(error) = recover(pipeline, mirror, former, reason) {
             // Make all commits fail until a repair has succeeded.
             pipeline
                 .applier

@@ -15,7 +15,7 @@ use maniac_sink::{Continuity, MaintenanceRequest, MaintenanceStep, Wal};
 use parking_lot::Mutex;
 
 use crate::applier::Applier;
-use crate::bootstrap::reload;
+use crate::attach::reload;
 use crate::evolution::driver::Evolver;
 use crate::lake::maintenance;
 use crate::mirror::{DesiredState, Mirror, WorkOutcome};
@@ -161,7 +161,7 @@ impl Worker {
 
     /// Runs commands and steps, until the worker parks or must end.
     fn run_until_parked(&mut self) -> TurnEnd {
-        if self.mirror.lake_tier_link().is_some() {
+        if self.mirror.role.is_lake_tier() {
             lower_thread_priority();
         }
         loop {
@@ -324,7 +324,11 @@ impl Worker {
 
     fn pending_work(&self) -> PendingWork {
         let applier = &self.pipeline.applier;
-        let flush_in = self.mirror.lake_tier_link().map(|link| link.until_flush());
+        let flush_in = self
+            .mirror
+            .role
+            .lake_tier_link()
+            .map(|link| link.until_flush());
         let timers = [applier.next_refresh(), self.pipeline.audit.next_due()];
         PendingWork {
             flush_in,
@@ -748,11 +752,11 @@ impl Worker {
     /// Synchronizes this tier with the other one. A failure is reported, and batches continue.
     fn sync_tiers(&mut self) -> ActionResult {
         let mirror = &self.mirror.clone();
-        if mirror.tier_role.is_none() {
+        if mirror.role.link().is_none() {
             return Ok(());
         }
 
-        let is_lake_tier = mirror.lake_tier_link().is_some();
+        let is_lake_tier = mirror.role.is_lake_tier();
         match self.with_duckdb(|pipeline| Ok(pipeline.sync_tiers()))? {
             Ok(()) if is_lake_tier => {
                 // The tier may have adopted a mapping, which reloads its table.

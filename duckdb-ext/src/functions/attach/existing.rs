@@ -46,6 +46,7 @@ impl Candidate {
                     stored.database.name, stored.name
                 )));
             }
+            Err(error @ Error::NewerFormat(_)) => return Err(error),
             Ok(Err(_)) | Err(_) => None,
         };
         Ok(Candidate {

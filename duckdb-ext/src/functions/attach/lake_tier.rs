@@ -55,7 +55,6 @@ impl LakeTier {
             selection: options.selection.clone(),
             mappings: options.mappings.clone(),
             over: None,
-            link: options.link.clone(),
             ..*options
         };
         let (pipeline, tables) =

@@ -8,9 +8,7 @@ use maniac_duckdb_host::CatalogCache;
 use maniac_duckdb_host::sessions::Lease;
 use maniac_follow::{FileCapture, default_store, is_plain_file};
 use maniac_mirror::tiers::commit_definition;
-use maniac_mirror::{
-    BatchOptions, CopyProgress, LoadedTable, Mirror, MirrorOptions, RouteServer, TierRole,
-};
+use maniac_mirror::{BatchOptions, CopyProgress, LoadedTable, Mirror, MirrorOptions, RouteServer};
 use maniac_model::config::Interval;
 use maniac_model::error::{Error, Result};
 use maniac_model::source::{Identity, Source};
@@ -176,30 +174,17 @@ fn new_mirror(
     source: Arc<dyn Source>,
     opener: &SourceOpener<'_>,
 ) -> Result<Arc<Mirror>> {
-    let new = |target: &Target, settings, source, tier_role| {
+    let new = |target: &Target, settings, source| {
         let lake_lock = target.lock(&instance.sessions);
         let attachment = plan.attachment.clone();
-        Arc::new(Mirror::new(
-            attachment,
-            target.clone(),
-            settings,
-            source,
-            lake_lock,
-            tier_role,
-        ))
+        Mirror::new(attachment, target.clone(), settings, source, lake_lock)
     };
-    let mut tier_role = None;
+    let mut mirror = new(&plan.target, BatchOptions::of(&plan.options), source);
     if let Some(link) = &plan.link {
-        let lake_role = Some(TierRole::Lake(link.clone()));
-        let lake = new(&link.lake, lake_tier::SETTINGS, opener.open()?, lake_role);
-        tier_role = Some(TierRole::Hot(link.clone(), lake));
+        let lake = new(&link.lake, lake_tier::SETTINGS, opener.open()?);
+        mirror = mirror.above(lake, link);
     }
-    Ok(new(
-        &plan.target,
-        BatchOptions::of(&plan.options),
-        source,
-        tier_role,
-    ))
+    Ok(Arc::new(mirror))
 }
 
 /// Converts the plan's options to those of `maniac_mirror::attach`. An option that is `None` keeps
@@ -229,7 +214,6 @@ fn mirror_options(instance: &Arc<Instance>, plan: &Plan, identity: &Identity) ->
             .as_ref()
             .map(|file| file.config.tables.clone()),
         over: base.map(|base| fork_of(instance, base, identity, &plan.target)),
-        link: plan.link.clone(),
         resync: plan.call.is_resync(),
     }
 }

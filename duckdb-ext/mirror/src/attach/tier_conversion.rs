@@ -7,19 +7,37 @@ use maniac_model::schema::BACKUP_TABLE;
 use maniac_sink::{OldRows, Operation};
 
 use crate::applier::{Applier, change_mappings};
-use crate::bootstrap::{inherit, reload};
+use crate::attach::plan::TierChange;
+use crate::attach::{inherit, reload};
 use crate::definition::Definition;
 use crate::evolution::driver::drop_shadow;
 use crate::execute;
 use crate::execute::load::LoadObserver;
+use crate::tiers::lake_definition;
+
+/// Changes the form of a mirror that has been taken over.
+pub(super) fn run(
+    applier: &mut Applier,
+    change: TierChange<'_>,
+    progress: LoadObserver,
+) -> Result<()> {
+    match change {
+        TierChange::None => Ok(()),
+        TierChange::Add => add_tiers(applier, progress),
+        TierChange::Replace { former_hot_tier } => {
+            lake_definition::store_last(applier, former_hot_tier)
+        }
+        TierChange::Leave { former_hot_tier } => {
+            if let Some(hot) = former_hot_tier {
+                lake_definition::store_last(applier, hot)?;
+            }
+            leave_tiers(applier, progress)
+        }
+    }
+}
 
 /// Makes a lake store its definition for a hot tier, which continues its histories and evolutions.
-/// Does nothing if it has one already.
-pub(crate) fn add_tiers(applier: &mut Applier, progress: LoadObserver) -> Result<()> {
-    let sink = applier.sink();
-    if Definition::of_tiers(sink.session(), sink.target())?.is_some() {
-        return Ok(());
-    }
+fn add_tiers(applier: &mut Applier, progress: LoadObserver) -> Result<()> {
     applier.reconfigure(&|_, _| false, |cx, failed_mappings| {
         let definition = Definition::current(cx.sink.session(), cx.sink.target())?;
         definition.write_for_tiers(cx.sink.connection())?;
@@ -37,8 +55,8 @@ pub(crate) fn add_tiers(applier: &mut Applier, progress: LoadObserver) -> Result
 }
 
 /// Makes a lake that has been a tier continue the histories, the views and the evolutions of its
-/// definition itself. Does nothing for any other mirror.
-pub(crate) fn leave_tiers(applier: &mut Applier, progress: LoadObserver) -> Result<()> {
+/// definition itself.
+fn leave_tiers(applier: &mut Applier, progress: LoadObserver) -> Result<()> {
     let cx = applier.context();
     let Some(definition) = Definition::of_tiers(cx.sink.session(), cx.sink.target())? else {
         return Ok(());

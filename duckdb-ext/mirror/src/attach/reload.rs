@@ -83,8 +83,7 @@ pub(crate) fn catch_up(applier: &mut Applier) -> Result<()> {
         applier.mark_in_doubt();
         return Err(error);
     }
-    let cx = applier.context();
-    cx.sink.refresh(&cx.state.tables)?;
+    applier.refresh_sink()?;
     refresh_all_views(applier)
 }
 

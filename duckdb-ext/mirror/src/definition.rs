@@ -1,7 +1,5 @@
 //! Reads what the user has declared for a mirror. See docs/design/definitions.md.
 
-pub(crate) mod predecessor;
-
 use maniac_base::Version;
 use maniac_duckdb_host::Session;
 use maniac_model::error::Result;

@@ -9,8 +9,8 @@ use maniac_model::source::Source;
 use maniac_sink::{Connection, Sink};
 use maniac_views::{Functions, MaterializedViews, ViewDefinitions};
 
+use crate::attach::predecessor::Predecessor;
 use crate::definition::Definition;
-use crate::definition::predecessor::Predecessor;
 use crate::execute::context::Context;
 use crate::history;
 use crate::plan::MappingChange;

@@ -14,9 +14,9 @@ use maniac_sink::{Connection, Locators, Target, new_owner, state};
 use maniac_views::references::references;
 use maniac_views::{Functions, MaterializedViews};
 
+use crate::attach::predecessor::Predecessor;
 use crate::convert::expressions::project;
 use crate::definition::RecordedHistory;
-use crate::definition::predecessor::Predecessor;
 use crate::mirror::Mirror;
 use crate::options::MirrorOptions;
 use crate::plan::MappingChange;
@@ -31,7 +31,7 @@ pub(crate) fn check(
     options: &MirrorOptions,
     old: &Predecessor,
 ) -> Result<()> {
-    let link = mirror.lake_tier_link();
+    let link = mirror.role.lake_tier_link();
     // The hot tier has the views, and the lake's restrictions too.
     let home = link.map_or(&mirror.target, |link| &link.hot);
     let refusal = |error: Error| {

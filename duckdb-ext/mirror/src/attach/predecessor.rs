@@ -111,12 +111,13 @@ impl Predecessor {
     /// Returns the schema whose definition holds, among those of one mirror. `lake` is the lake
     /// that a call makes a tier, if any.
     pub(crate) fn newest<'a>(
-        schemas: &'a [Predecessor],
+        schemas: &[&'a Predecessor],
         lake: Option<&Target>,
     ) -> Option<&'a Predecessor> {
-        let generation = schemas.iter().map(Predecessor::generation).max()?;
+        let generation = schemas.iter().map(|schema| schema.generation()).max()?;
         let mut current = schemas
             .iter()
+            .copied()
             .filter(|schema| schema.generation() == generation);
         let is_owner = |schema: &&Predecessor| {
             schema.is_lake_tier || lake.is_some_and(|lake| schema.is_in(lake))

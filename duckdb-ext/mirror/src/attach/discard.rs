@@ -8,11 +8,12 @@ use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::source::Source;
 use maniac_model::sql::{Name, Sql, ident, sql};
-use maniac_sink::{new_owner, repeat_aborted, state};
+use maniac_sink::{repeat_aborted, state};
 use maniac_views::ViewDefinitions;
 
-use crate::bootstrap::resume::check_other_owner;
-use crate::definition::predecessor::Predecessor;
+use crate::attach::found::other_process;
+use crate::attach::predecessor::Predecessor;
+use crate::attach::refusal::Refusal;
 use crate::history::rows::{recorded_changes, run_all};
 use crate::source_views::SourceViews;
 use crate::state::mapper::Mapper;
@@ -27,7 +28,9 @@ pub(crate) fn check(
     outdated: &Predecessor,
     newest: &Predecessor,
 ) -> Result<()> {
-    check_other_owner(&outdated.target, &outdated.state, &new_owner())?;
+    if let Some(process) = other_process(&outdated.state) {
+        return Err(Refusal::OtherProcess(process).to_error(&outdated.target, &source.identity()));
+    }
     for name in replaced_histories(session, outdated, newest) {
         let mut missing = sql!(
             "FROM ({}) EXCEPT FROM ({})",
