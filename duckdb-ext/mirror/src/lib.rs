@@ -71,8 +71,9 @@ mod time_travel;
 mod worker;
 
 pub use applier::Applier;
+pub use attach::call;
 pub use attach::named_tables::check_selected;
-pub use attach::overlay::{ForkTables, ForkedMirror, fork};
+pub use attach::overlay::{ForkTables, ForkedMirror};
 pub use attach::run::attach;
 pub use attach::summary::MirrorSummary;
 pub use audit::verify::{Verified, check_tables, restart_corrected, verify};

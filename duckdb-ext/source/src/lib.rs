@@ -41,6 +41,5 @@ mod virtual_tables;
 pub use follow::{follow, store_of};
 pub use local::open;
 pub use store::{
-    LocalSource, Rows, StoreRelation, branch_of, capture, fsck, open_store_of, prove_current,
-    relation, store_name,
+    LocalSource, Rows, StoreRelation, capture, fsck, open_store_of, prove_current, relation,
 };

@@ -38,7 +38,7 @@ impl StoreArgs {
         // This also applies to a mirror's store, which may have columns that the mirror excludes.
         access::check_store(instance, &location, keyfile.as_deref())?;
         Ok(StoreArgs {
-            branch: maniac_source::branch_of(&location, branch)?,
+            branch: maniac_model::source::branch_of(&location, branch)?,
             location,
             keyfile,
         })

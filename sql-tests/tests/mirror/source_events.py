@@ -525,6 +525,27 @@ def smoke_a_restore_that_loses_nothing_is_followed_after_its_history_is_pruned()
 
 
 @case
+def smoke_unnumbered_state_is_upgraded_and_a_newer_format_is_refused():
+    source = Store("main")
+    with contextlib.closing(RestartedMirror(source)) as mirror:
+        mirror.rows()
+        mirror.shell("ALTER TABLE m._maniac_state DROP format")
+        assert mirror.rows() == source.rows()
+        assert mirror.shell("SELECT format FROM m._maniac_state") == ["1"]
+
+        # A newer format may also lack a column that this build reads.
+        for change in "UPDATE m._maniac_state SET format = 2", "ALTER TABLE m._maniac_state DROP owner":
+            mirror.shell(change)
+            for attach in "CALL maniac_attach('m')", f"{mirror.attach}, resync := true)":
+                try:
+                    mirror.shell(attach)
+                except Refusal as refusal:
+                    assert "its state in format 2" in str(refusal), refusal
+                else:
+                    raise AssertionError(f"{attach} succeeds after {change}")
+
+
+@case
 def events_of_a_switched_link():
     """When a symbolic link is switched to another store, its consumers refuse to continue."""
     for name in "one", "two":

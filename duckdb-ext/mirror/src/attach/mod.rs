@@ -28,6 +28,7 @@
 //! An existing mirror in a lake then gets tiers or leaves them, if its role has changed. `tests.rs`
 //! has a row for each outcome and each refusal.
 
+pub mod call;
 mod create;
 mod discard;
 mod found;
@@ -47,5 +48,7 @@ mod salvage;
 mod succession;
 mod suitability;
 pub(crate) mod summary;
+#[cfg(test)]
+mod tests;
 mod tier_conversion;
 mod upgrade;

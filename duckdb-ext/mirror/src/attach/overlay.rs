@@ -50,7 +50,11 @@ pub struct ForkedMirror {
 ///
 /// # Errors
 /// Fails if the sink cannot fork, or if the transaction fails. The forks may exist nevertheless.
-pub fn fork(applier: &mut Applier, reader: &str, selection: &Selection) -> Result<ForkedMirror> {
+pub(super) fn fork(
+    applier: &mut Applier,
+    reader: &str,
+    selection: &Selection,
+) -> Result<ForkedMirror> {
     applier.reconcile()?;
     // A selection of all tables means that none was given, so the base mirror's applies.
     let selection = if selection.is_all() {

@@ -131,6 +131,7 @@ fn a_mapping_does_not_change_the_plan_of_a_schema_change() {
         ("t > T(id, a, n INTEGER)", ""),
         ("t > t(id, a, n INTEGER, c); t > t(id, a, n INTEGER, d)", "add t.c, rename t.c to d"),
         ("t > t(id, a, n INTEGER, c); t > t(id, a, n INTEGER)", "add t.c, drop t.c"),
+        ("t > t(id, n INTEGER, c)", "drop t.a, add t.c"),
         ("t >", "drop t"),
         // The existing rows would change, or their values are unknown.
         ("t > t(id, a, n INTEGER, c INTEGER=none)", RELOADS_T),

@@ -25,6 +25,18 @@ pub struct Database {
 }
 
 impl Database {
+    /// Describes a database of this type in `duckdb_databases()`, which is not attached.
+    #[cfg(test)]
+    pub(crate) fn for_test(name: &str, kind: &str) -> Database {
+        Database {
+            name: name.into(),
+            oid: String::new(),
+            kind: kind.to_owned(),
+            is_read_only: false,
+            is_in_memory: false,
+        }
+    }
+
     /// Returns a target that can name and read the tables of one of its schemas.
     pub fn schema(&self, schema: &str) -> Target {
         Target::for_reading(&self.name, schema, &self.kind)

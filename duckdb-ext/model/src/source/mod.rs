@@ -2,8 +2,10 @@
 //! commits.
 
 mod coalesce;
+mod location;
 
 pub use coalesce::{Coalesce, split_at_schema_changes};
+pub use location::{branch_of, store_name};
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

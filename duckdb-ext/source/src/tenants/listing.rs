@@ -9,7 +9,8 @@ use maniac_model::error::{Error, Result};
 use maniac_model::source::{Source, TenantAddress};
 use parking_lot::Mutex;
 
-use crate::store::{LocalSource, of_store, store_name};
+use crate::store::{LocalSource, of_store};
+use maniac_model::source::store_name;
 
 /// The files that SQLite keeps beside a database.
 const SIBLINGS: [&str; 3] = ["-wal", "-shm", "-journal"];

@@ -7,6 +7,7 @@ use std::sync::{Arc, LazyLock, Weak};
 
 use maniac_base::Kind;
 use maniac_duckdb_host::{Args, CatalogCache, Function, Parameter, Rows};
+use maniac_mirror::call::{Call, ConfigFile, ResolvedCall, resume_options};
 use maniac_mirror::stored::{find_mirrors, mark_moved_sets};
 use maniac_mirror::tenants::{AttachMode, CombinedViews, Scan, TenantHost, TenantSet};
 use maniac_mirror::{Mirror, WorkerPool, overdue};
@@ -17,9 +18,8 @@ use maniac_sink::Target;
 use maniac_source::tenants::{SourceCache, TenantListing};
 use parking_lot::Mutex;
 
-use super::call::{self, Call, with_wait_advice};
-use super::config_file::ConfigFile;
-use super::plan::{Plan, resume_options};
+use super::call::{self, with_wait_advice};
+use super::config_file;
 use super::shared_resources::SharedResources;
 use super::start::{self, Tenancy};
 use super::stored_set::{self, ExistingSet, KnownSets};
@@ -40,13 +40,13 @@ pub(crate) static ATTACH_ALL: LazyLock<Function<Instance>> = LazyLock::new(|| Fu
 });
 
 fn attach_all(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
-    let call = Call::read(instance, args, "the pattern or the name of the tenants")?;
+    let call = call::read(instance, args, "the pattern or the name of the tenants")?;
     if call.is_resync() {
         return Err(Error::input(
             "resync: a set has no such option: call maniac_resync on a tenant's mirror",
         ));
     }
-    let wait = call.wait();
+    let wait = call::wait_of(&call);
     let local_call = LocalCall::of("maniac_attach_all", &call.first, args);
     let plan = SetPlan::of_call(instance, call, local_call)?;
     instance.shutdown.guard_files()?;
@@ -99,7 +99,7 @@ impl SetPlan {
         let mut config = None;
         if let Some(set) = &mut existing {
             set.prepare_for(&call)?;
-            set_options = resume_options(&call, &pattern, &set_options, &set.existing);
+            set_options = resume_options(instance, &call, &pattern, &set_options, &set.existing);
             config = stored_config(set)?;
         }
         // A new configuration replaces the stored one.
@@ -145,7 +145,7 @@ impl SetPlan {
         options.mirror.schema = Some(name.ok_or_else(unnamed)?);
 
         let session = instance.sessions.lease()?;
-        let plan = Plan::new(&session, call, pattern, options, Scope::Tenants)?;
+        let plan = ResolvedCall::new(&session, call, pattern, options, Scope::Tenants)?;
 
         // Store only the set's own options, together with the name and the databases it resolved
         // to.
@@ -335,7 +335,7 @@ impl InstanceHost {
         if !self.resources.target.is_lake() {
             session.set_catalog_cache(Some(cache.clone()));
         }
-        let mut plan = Plan::new(
+        let mut plan = ResolvedCall::new(
             &session,
             call,
             tenant.location.clone(),
@@ -350,7 +350,7 @@ impl InstanceHost {
             resources: &self.resources,
             cache,
         };
-        let attached = start::attach(&instance, plan, Some(tenancy))?;
+        let attached = start::attach(&instance, plan, None, Some(tenancy))?;
         if attached.loaded.is_some() {
             overdue::publish(&attached.mirror);
             overdue::begin(&attached.mirror);
@@ -381,7 +381,7 @@ impl InstanceHost {
         // The tenant's own file takes precedence over the call's configuration, and that over the
         // stored one.
         if let Some(given) = own_config.as_ref().or(self.given_config.as_ref()) {
-            config = Some(ConfigFile::read(instance, given)?);
+            config = Some(config_file::read(instance, given)?);
         } else if let Some(text) = &self.definition.config {
             let stored = ConfigFile::parse(Document::stored(text))?;
             if find_mirrors(&instance.sessions.lease()?, name)?.is_empty() {

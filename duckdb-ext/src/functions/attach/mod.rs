@@ -1,22 +1,14 @@
 //! `maniac_attach`, `maniac_attach_all` and `maniac_resync`, which start mirrors.
 //!
-//! ```text
-//!   call ── existing ── plan ── running: is it the same mirror? ──┬── wait
-//!   (what   (what is    (source, └─ start: open, load, run ───────┘
-//!   is given) stored)   options, target)
-//! ```
-//!
-//! See docs/design/mirrors.md#stored-mirrors.
+//! `call` reads the arguments, and [`maniac_mirror::call`] resolves them. `start` then connects the
+//! mirror with this instance: it opens the source, reserves the name and starts the threads.
 
 mod all;
-mod base_mirror;
 mod call;
 mod config_file;
-mod existing;
+mod host;
 mod lake_tier;
 mod limits;
-mod plan;
-mod running;
 mod shared_resources;
 mod start;
 mod stored_set;
@@ -25,14 +17,14 @@ use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
 use maniac_duckdb_host::{Args, Function, Kind, Parameter, Rows};
+use maniac_mirror::call::{Call, ResolvedCall};
 use maniac_mirror::stored::mark_moved_mirrors;
 use maniac_mirror::{Mirror, overdue};
 use maniac_model::config::{Arguments, Scope};
 use maniac_model::error::{Error, Result};
 
 pub(crate) use self::all::ATTACH_ALL;
-use self::call::{Call, with_wait_advice};
-use self::plan::Plan;
+use self::call::with_wait_advice;
 use self::start::Loaded;
 use super::progress::ProgressLine;
 use super::time_zone::LocalCall;
@@ -53,7 +45,7 @@ pub(crate) static ATTACH: LazyLock<Function<Instance>> = LazyLock::new(|| Functi
         attach(
             instance,
             args,
-            Call::read(instance, args, "the source or the name of the mirror")?,
+            call::read(instance, args, "the source or the name of the mirror")?,
         )
     },
 });
@@ -69,11 +61,15 @@ pub(crate) static RESYNC: Function<Instance> = Function {
 
 fn attach(instance: &Arc<Instance>, args: &Args, call: Call) -> Result<Rows> {
     let local_call = LocalCall::of("maniac_attach", &call.first, args);
-    let plan = Plan::of_call(instance, call, local_call)?;
-    let wait = plan.call.wait();
+    let wait = call::wait_of(&call);
+    let session = instance.sessions.lease()?;
+    // List the schemas of newly attached database files now, so that `maniac_status` need not.
+    instance.directory.scan_new_files(&session)?;
+    let resolved = ResolvedCall::of_call(&**instance, &session, call)?;
+    drop(session);
     instance.shutdown.guard_files()?;
     // The mirror is no tenant, so it gets a thread and a connection of its own.
-    let attached = start::attach(instance, plan, None)?;
+    let attached = start::attach(instance, resolved, local_call, None)?;
     let mirror = &attached.mirror;
     // The generation counts the moves. Mark the old schemas, so that no later process resumes them.
     if attached.loaded.is_some() && mirror.attachment.generation > 0 {

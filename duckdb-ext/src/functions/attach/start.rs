@@ -1,4 +1,4 @@
-//! Opens the source of a planned mirror, loads its tables, and starts its worker.
+//! Opens the source of a resolved call, loads its tables, and starts its worker.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -7,20 +7,19 @@ use maniac_base::Version;
 use maniac_duckdb_host::CatalogCache;
 use maniac_duckdb_host::sessions::Lease;
 use maniac_follow::{FileCapture, default_store, is_plain_file};
+use maniac_mirror::call::{ResolvedCall, check_matches, fork_of};
 use maniac_mirror::tiers::commit_definition;
-use maniac_mirror::{BatchOptions, CopyProgress, LoadedTable, Mirror, MirrorOptions, RouteServer};
-use maniac_model::config::Interval;
+use maniac_mirror::{BatchOptions, CopyProgress, LoadedTable, Mirror, RouteServer, RunState};
 use maniac_model::error::{Error, Result};
-use maniac_model::source::{Identity, Source};
-use maniac_sink::{MaintenanceChange, Target};
+use maniac_model::source::Source;
+use maniac_sink::Target;
 
-use super::base_mirror::fork_of;
 use super::lake_tier::{self, LakeTier};
-use super::plan::Plan;
 use super::shared_resources::SharedResources;
-use super::{limits, running};
-use crate::functions::access;
+use super::{config_file, limits};
 use crate::functions::progress::ProgressLine;
+use crate::functions::time_zone::LocalCall;
+use crate::functions::{access, loaded_tables};
 use crate::instance::Instance;
 
 /// A mirror that runs, and has not necessarily caught up.
@@ -46,11 +45,12 @@ pub(crate) struct Tenancy<'a> {
 /// Attaches a mirror. It gets a thread and a connection of its own, unless it is a tenant.
 pub(crate) fn attach(
     instance: &Arc<Instance>,
-    mut plan: Plan,
+    mut resolved: ResolvedCall,
+    local_call: Option<LocalCall>,
     tenancy: Option<Tenancy<'_>>,
 ) -> Result<Attached> {
-    let _attaching = instance.lock_for_attach(&plan.target.schema);
-    let opener = SourceOpener::new(instance, &plan, tenancy)?;
+    let _attaching = instance.lock_for_attach(&resolved.target.schema);
+    let opener = SourceOpener::new(instance, &resolved, tenancy)?;
     let source = opener.open()?;
     let mut session = instance.sessions.lease()?;
     // The extension cannot see whether the application still holds the database, so it takes one
@@ -62,30 +62,35 @@ pub(crate) fn attach(
     }
     // Another process may change the catalog of a lake at any time, so that is never cached.
     if let Some(tenancy) = tenancy
-        && !plan.target.is_lake()
+        && !resolved.target.is_lake()
     {
         session.set_catalog_cache(Some(tenancy.cache.clone()));
     }
 
-    if let Some(call) = &plan.lacks_time_zone {
-        call.refuse_timestamps(&*source, &plan.options.selection())?;
+    if let Some(call) = &local_call
+        && resolved.lacks_time_zone
+    {
+        call.refuse_timestamps(&*source, &resolved.options.selection())?;
     }
-    if let Some(file) = &mut plan.call.config {
+    if let Some(file) = &mut resolved.call.config {
         file.check(&session, &*source)?;
     }
     // Check now that routed queries can be served, and not after a long load.
-    if plan.options.mirror.routing == Some(true) {
+    if resolved.options.mirror.routing == Some(true) {
         RouteServer::address_of(&source.identity())?;
         access::check_listening(instance, "routing := true")?;
     }
-    limits::lower(&session, &plan.options.duckdb).map_err(|error| plan.call.refusal(&error))?;
+    limits::lower(&session, &resolved.options.duckdb)
+        .map_err(|error| resolved.call.refusal(&error))?;
 
     // A mirror with this name is running, so the call succeeds only if it describes that one.
-    if let Some(mirror) = running::find(instance, &plan.target.schema, plan.call.is_resync()) {
+    if let Some(mirror) = find_running(instance, &resolved.target.schema, resolved.call.is_resync())
+    {
         drop(session);
-        running::check_matches(instance, &mirror, &plan, &source.identity())?;
-        if let Some(file) = &plan.call.config {
-            file.make_views(instance, &mirror)?;
+        let read_state = || Ok(loaded_tables::summary(instance, &mirror)?.state);
+        check_matches(&mirror, &resolved, &source.identity(), read_state)?;
+        if let Some(file) = &resolved.call.config {
+            config_file::make_views(file, instance, &mirror)?;
         }
         return Ok(Attached {
             mirror,
@@ -93,8 +98,8 @@ pub(crate) fn attach(
         });
     }
 
-    let mirror = new_mirror(instance, &plan, source, &opener)?;
-    let loaded = load_and_start(instance, session, &mirror, &plan, tenancy)?;
+    let mirror = new_mirror(instance, &resolved, source, &opener)?;
+    let loaded = load_and_start(instance, session, &mirror, &resolved, tenancy)?;
     Ok(Attached {
         mirror,
         loaded: Some(loaded),
@@ -115,17 +120,17 @@ impl<'a> SourceOpener<'a> {
     /// Checks that DuckDB may read the source. For a plain SQLite file, also starts its capture.
     fn new(
         instance: &'a Instance,
-        plan: &Plan,
+        resolved: &ResolvedCall,
         tenancy: Option<Tenancy<'a>>,
     ) -> Result<SourceOpener<'a>> {
-        let section = &plan.options.mirror;
-        let given = &plan.source;
+        let section = &resolved.options.mirror;
+        let given = &resolved.source;
         access::check_store(instance, given, section.keyfile.as_deref())?;
         let mut opener = SourceOpener {
             instance,
             tenancy,
             location: given.clone(),
-            branch: maniac_source::branch_of(given, section.branch.clone())?,
+            branch: maniac_model::source::branch_of(given, section.branch.clone())?,
             keyfile: section.keyfile.clone(),
             capture: None,
         };
@@ -170,52 +175,38 @@ impl<'a> SourceOpener<'a> {
 /// Creates the handle of the mirror, and within it that of its lake tier.
 fn new_mirror(
     instance: &Instance,
-    plan: &Plan,
+    resolved: &ResolvedCall,
     source: Arc<dyn Source>,
     opener: &SourceOpener<'_>,
 ) -> Result<Arc<Mirror>> {
     let new = |target: &Target, settings, source| {
         let lake_lock = target.lock(&instance.sessions);
-        let attachment = plan.attachment.clone();
+        let attachment = resolved.attachment.clone();
         Mirror::new(attachment, target.clone(), settings, source, lake_lock)
     };
-    let mut mirror = new(&plan.target, BatchOptions::of(&plan.options), source);
-    if let Some(link) = &plan.link {
+    let mut mirror = new(
+        &resolved.target,
+        BatchOptions::of(&resolved.options),
+        source,
+    );
+    if let Some(link) = &resolved.link {
         let lake = new(&link.lake, lake_tier::SETTINGS, opener.open()?);
         mirror = mirror.above(lake, link);
     }
     Ok(Arc::new(mirror))
 }
 
-/// Converts the plan's options to those of `maniac_mirror::attach`. An option that is `None` keeps
-/// its stored value.
-fn mirror_options(instance: &Arc<Instance>, plan: &Plan, identity: &Identity) -> MirrorOptions {
-    let options = &plan.options;
-    let base = options.mirror.base_mirror.clone();
-    MirrorOptions {
-        attachment: plan.attachment.clone(),
-        selection: options.selection(),
-        on_mismatch: options.mirror.on_mismatch,
-        maintenance: MaintenanceChange {
-            every: options
-                .maintenance
-                .maintenance_interval
-                .map(Interval::whole_seconds),
-            keep: options
-                .maintenance
-                .snapshot_retention
-                .map(Interval::whole_seconds),
-            thin_after: options.maintenance.thin_after.map(Interval::whole_seconds),
-        },
-        iceberg: options.maintenance.iceberg,
-        mappings: plan
-            .call
-            .config
-            .as_ref()
-            .map(|file| file.config.tables.clone()),
-        over: base.map(|base| fork_of(instance, base, identity, &plan.target)),
-        resync: plan.call.is_resync(),
+/// Returns the running mirror with this name. If it has failed or `resync` is set, detaches it and
+/// returns `None`.
+fn find_running(instance: &Instance, name: &str, resync: bool) -> Option<Arc<Mirror>> {
+    let mirror = instance.mirror(name).ok()?;
+    let report = mirror.report();
+    if resync || report.has_given_up() || report.state == RunState::Detached {
+        mirror.stop();
+        instance.remove(&mirror);
+        return None;
     }
+    Some(mirror)
 }
 
 /// Reserves the mirror's name, loads or resumes its tables, and starts its threads.
@@ -223,7 +214,7 @@ fn load_and_start(
     instance: &Arc<Instance>,
     session: Lease,
     mirror: &Arc<Mirror>,
-    plan: &Plan,
+    resolved: &ResolvedCall,
     tenancy: Option<Tenancy<'_>>,
 ) -> Result<Loaded> {
     instance.add(mirror)?;
@@ -234,11 +225,21 @@ fn load_and_start(
     };
 
     // Load the tables, the lake tier first.
-    let mut options = mirror_options(instance, plan, &mirror.source.identity());
+    let mut options = resolved.mirror_options();
+    if let Some(base) = resolved.options.mirror.base_mirror.clone() {
+        let instance = instance.clone();
+        let find = move |name: &str| instance.mirror(name);
+        options.over = Some(fork_of(
+            find,
+            base,
+            &mirror.source.identity(),
+            &resolved.target,
+        ));
+    }
     let progress = |table: &str, counter: Arc<CopyProgress>| mirror.copying(table, counter);
     let progress_line = ProgressLine::of(mirror);
     // The error of a mapping gets the line at which the configuration defines it.
-    let locate = |error| match &plan.call.config {
+    let locate = |error| match &resolved.call.config {
         Some(file) => file.locate(error),
         None => error,
     };
@@ -265,7 +266,7 @@ fn load_and_start(
     }
     reservation.is_kept = true;
     // The companions are the lake tier, the configured views and the server for routed queries.
-    if let Err(error) = start_companions(instance, mirror, plan, lake_tier, version) {
+    if let Err(error) = start_companions(instance, mirror, resolved, lake_tier, version) {
         mirror.stop();
         instance.remove(mirror);
         return Err(error);
@@ -277,7 +278,7 @@ fn load_and_start(
 fn start_companions(
     instance: &Arc<Instance>,
     mirror: &Arc<Mirror>,
-    plan: &Plan,
+    resolved: &ResolvedCall,
     lake_tier: Option<LakeTier>,
     version: Version,
 ) -> Result<()> {
@@ -285,11 +286,11 @@ fn start_companions(
         lake_tier.start(instance)?;
         commit_definition(mirror)?;
     }
-    if let Some(file) = &plan.call.config {
-        file.catch_up(mirror, version)?;
-        file.make_views(instance, mirror)?;
+    if let Some(file) = &resolved.call.config {
+        config_file::catch_up(file, mirror, version)?;
+        config_file::make_views(file, instance, mirror)?;
     }
-    if plan.options.mirror.routing == Some(true) {
+    if resolved.options.mirror.routing == Some(true) {
         instance.route_servers.start(mirror, &instance.sessions)?;
     }
     Ok(())

@@ -5,15 +5,13 @@
 //! configuration.
 
 use maniac_duckdb_host::sessions::Lease;
+use maniac_mirror::call::{Call, Candidate, Existing, unnamed_source};
 use maniac_mirror::stored::{StoredTenants, write_tenants};
 use maniac_model::config::{Attachment, Config, Document, Options, TenantDefinition};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::Name;
 use maniac_sink::Target;
 
-use super::call::Call;
-use super::existing::{Candidate, Existing};
-use super::plan::unnamed_source;
 use crate::instance::Instance;
 
 /// A set of tenants that runs or is stored.

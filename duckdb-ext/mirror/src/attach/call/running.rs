@@ -1,37 +1,24 @@
 //! Makes `maniac_attach` idempotent, so that a script can run twice. Attaching a running mirror
 //! succeeds if the options match, and otherwise reports the differences.
 
-use std::sync::Arc;
-
 use maniac_base::Kind;
-use maniac_mirror::{Mirror, RunState};
 use maniac_model::config::Difference;
 use maniac_model::error::{Error, Result};
 use maniac_model::source::Identity;
+use maniac_sink::state::StateRow;
 
-use super::plan::Plan;
-use crate::functions::loaded_tables;
-use crate::instance::Instance;
+use super::resolve::ResolvedCall;
+use crate::mirror::Mirror;
 
-/// Returns the running mirror with this name. If it has failed or `resync` is set, detaches it and
-/// returns `None`.
-pub(crate) fn find(instance: &Instance, name: &str, resync: bool) -> Option<Arc<Mirror>> {
-    let mirror = instance.mirror(name).ok()?;
-    let report = mirror.report();
-    if resync || report.has_given_up() || report.state == RunState::Detached {
-        mirror.stop();
-        instance.remove(&mirror);
-        return None;
-    }
-    Some(mirror)
-}
-
-/// Fails unless the plan describes the running mirror.
-pub(crate) fn check_matches(
-    instance: &Instance,
+/// Checks that a call describes the running mirror. `read_state` reads that mirror's state row.
+///
+/// # Errors
+/// Fails with the differences if it does not.
+pub fn check_matches(
     mirror: &Mirror,
-    plan: &Plan,
+    resolved: &ResolvedCall,
     source: &Identity,
+    read_state: impl FnOnce() -> Result<StateRow>,
 ) -> Result<()> {
     let name = &mirror.name;
     let refuse = |why: &str| {
@@ -62,7 +49,7 @@ pub(crate) fn check_matches(
     // Reading the head fails if the running mirror's store has been replaced.
     mirror.source.head()?;
 
-    let differences = differences(instance, mirror, plan)?;
+    let differences = differences(mirror, &read_state()?, resolved)?;
     if differences.is_empty() {
         return Ok(());
     }
@@ -72,10 +59,9 @@ pub(crate) fn check_matches(
     ))
 }
 
-/// Describes each option that the plan would change, and says if the mappings differ.
-fn differences(instance: &Instance, mirror: &Mirror, plan: &Plan) -> Result<Vec<String>> {
+/// Describes each option that the call would change, and says if the mappings differ.
+fn differences(mirror: &Mirror, state: &StateRow, resolved: &ResolvedCall) -> Result<Vec<String>> {
     // The state row also has the options that the mirror has inherited, and their defaults.
-    let state = loaded_tables::summary(instance, mirror)?.state;
     let mut stored = state.attachment().map_err(Error::source)?.options;
     // Whether the mirror publishes to Iceberg is taken from its status. Native tables have no such
     // option.
@@ -84,10 +70,10 @@ fn differences(instance: &Instance, mirror: &Mirror, plan: &Plan) -> Result<Vec<
 
     // These options have opened the source, which is known to be the same, so they do not count as
     // differences.
-    let mut requested = plan
+    let mut requested = resolved
         .attachment
         .options
-        .or(&stored.without(&plan.call.arguments.reset));
+        .or(&stored.without(&resolved.call.arguments.reset));
     requested.mirror.schema.clone_from(&current.mirror.schema);
     requested.mirror.branch.clone_from(&current.mirror.branch);
     requested.mirror.keyfile.clone_from(&current.mirror.keyfile);
@@ -103,7 +89,7 @@ fn differences(instance: &Instance, mirror: &Mirror, plan: &Plan) -> Result<Vec<
             .iter()
             .map(Difference::to_string),
     );
-    if let Some(file) = &plan.call.config {
+    if let Some(file) = &resolved.call.config {
         let mappings = mirror.with_applier(|applier| Ok(applier.mappings().clone()))?;
         if mappings != file.config.tables {
             differences.push("the mappings differ".to_string());

@@ -1,30 +1,30 @@
 //! The `base_mirror` option, with which a branch's mirror shares the unchanged rows of another.
 //!
 //! The new mirror is a view over a [fork](maniac_sink::Fork) of the
-//! [base mirror](maniac_mirror::ForkedMirror) and the rows that differ, so both must be in one
+//! [base mirror](crate::ForkedMirror) and the rows that differ, so both must be in one
 //! database.
 
 use std::sync::Arc;
 
-use maniac_mirror::ForkTables;
-use maniac_model::error::Error;
+use maniac_model::error::{Error, Result};
 use maniac_model::source::Identity;
 use maniac_sink::Target;
 
-use crate::instance::Instance;
+use crate::attach::overlay::{ForkTables, fork};
+use crate::mirror::Mirror;
 
-/// Returns a closure that validates the base mirror and forks its tables.
-pub(crate) fn fork_of(
-    instance: &Arc<Instance>,
+/// Returns a closure that validates the base mirror and forks its tables. `find` returns the running
+/// mirror of a name.
+pub fn fork_of(
+    find: impl FnOnce(&str) -> Result<Arc<Mirror>> + 'static,
     base_name: String,
     branch: &Identity,
     target: &Target,
 ) -> ForkTables {
-    let instance = instance.clone();
     let identity = branch.clone();
     let target = target.clone();
     Box::new(move |selection| {
-        let base = instance.mirror(&base_name)?;
+        let base = find(&base_name)?;
         let base_identity = base.source.identity();
         let refuse = |why: String| {
             Err(Error::input(format!(
@@ -52,6 +52,6 @@ pub(crate) fn fork_of(
         // The base mirror records which schema reads the forks, and makes them on its own thread.
         let reader = target.schema.clone();
         let selection = selection.clone();
-        base.with_applier(move |applier| maniac_mirror::fork(applier, &reader, &selection))
+        base.with_applier(move |applier| fork(applier, &reader, &selection))
     })
 }

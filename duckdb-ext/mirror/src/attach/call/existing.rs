@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use maniac_base::Kind;
-use maniac_mirror::Mirror;
-use maniac_mirror::stored::{Database, StoredMirror};
 use maniac_model::config::{Attachment, Options};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::Name;
 
-use super::call::Call;
+use super::given::Call;
+use crate::mirror::Mirror;
+use crate::stored::{Database, StoredMirror};
 
 /// A mirror or a set of tenants that a call resumes.
-pub(crate) struct Existing {
+pub struct Existing {
     /// Its source and options. They name the databases in which it was found.
     pub attachment: Attachment,
     /// The databases and lakes whose tables would stop changing if the call chose others.
@@ -26,8 +26,10 @@ pub(crate) struct Existing {
 }
 
 /// One schema that has the name.
-pub(crate) struct Candidate {
+pub struct Candidate {
+    /// The database or lake of the schema.
     pub database: Database,
+    /// The name of the schema.
     pub name: Name,
     /// `None` if the stored options are unreadable.
     pub attachment: Option<Attachment>,
@@ -35,7 +37,7 @@ pub(crate) struct Candidate {
 
 impl Candidate {
     /// Reads the options of a stored mirror. With `resync`, invalid ones count as lost.
-    pub(crate) fn of_mirror(stored: StoredMirror, is_resync: bool) -> Result<Candidate> {
+    pub(super) fn of_mirror(stored: StoredMirror, is_resync: bool) -> Result<Candidate> {
         // The attach itself repairs an unreadable state row, or explains what is lost.
         let attachment = match stored.state.map(|state| state.attachment()) {
             Ok(Ok(attachment)) => Some(attachment),
@@ -79,12 +81,12 @@ impl Candidate {
 
 impl Existing {
     /// Describes a mirror that this process runs.
-    pub(crate) fn of_running(mirror: &Arc<Mirror>) -> Existing {
+    pub(super) fn of_running(mirror: &Arc<Mirror>) -> Existing {
         Existing::of_attachment(mirror.attachment.clone())
     }
 
     /// Describes what this process has attached, and therefore trusts.
-    pub(crate) fn of_attachment(attachment: Attachment) -> Existing {
+    pub fn of_attachment(attachment: Attachment) -> Existing {
         let section = &attachment.options.mirror;
         let homes = [&section.database, &section.lake]
             .into_iter()
@@ -105,10 +107,7 @@ impl Existing {
     ///
     /// # Errors
     /// Fails if they are independent mirrors, and the call names none of their databases.
-    pub(crate) fn choose(
-        mut candidates: Vec<Candidate>,
-        given: &Options,
-    ) -> Result<Option<Existing>> {
+    pub fn choose(mut candidates: Vec<Candidate>, given: &Options) -> Result<Option<Existing>> {
         let Some(last_generation) = candidates.iter().map(Candidate::generation).max() else {
             return Ok(None);
         };
@@ -172,7 +171,7 @@ impl Existing {
     /// # Errors
     /// Fails if they leave one of its databases, or if the mirror has already moved to one that is
     /// missing, unless the call allows a move. Always fails if one of them is read-only.
-    pub(crate) fn generation_in(&self, options: &Options, call: &Call) -> Result<u32> {
+    pub fn generation_in(&self, options: &Options, call: &Call) -> Result<u32> {
         let name = options.mirror.schema.as_deref().unwrap_or_default();
         if let Some(home) = &self.read_only_home {
             // A move could neither inherit the mappings from there, nor mark the old tables.
