@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use maniac_base::{BranchId, Kind, Presence, SourceKind, SourceName, Version};
+use maniac_base::{BranchId, Kind, Presence, SourceKind, Version};
 use maniac_cluster::{ClusterUrl, ReplicaStart, open_read_replica};
 use maniac_disk::Disk;
 use maniac_disk::os::Os;

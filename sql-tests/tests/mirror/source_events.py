@@ -534,7 +534,10 @@ def smoke_unnumbered_state_is_upgraded_and_a_newer_format_is_refused():
         assert mirror.shell("SELECT format FROM m._maniac_state") == ["1"]
 
         # A newer format may also lack a column that this build reads.
-        for change in "UPDATE m._maniac_state SET format = 2", "ALTER TABLE m._maniac_state DROP owner":
+        for change in (
+            "UPDATE m._maniac_state SET format = 2",
+            "ALTER TABLE m._maniac_state DROP owner",
+        ):
             mirror.shell(change)
             for attach in "CALL maniac_attach('m')", f"{mirror.attach}, resync := true)":
                 try:

@@ -12,7 +12,7 @@ use maniac_base::{Checksum, Value, Version};
 use maniac_changeset::{Change, Op, TableHeader};
 use maniac_history::{columns, difference_in_pieces};
 use maniac_sqlite_format::{Column, Schema, Table, TableKind};
-use maniac_store::Snapshot;
+use maniac_store::{Entry, Parents, Snapshot};
 
 use crate::bookkeeping::is_bookkeeping;
 use crate::constraints::has_unique_key;
@@ -124,10 +124,17 @@ fn read_migrations(
         fork(head)?.max(fork(base).unwrap_or_default())
     };
 
+    // A reset to a version of another branch is a fast-forward, whose source lacks the base.
+    let graph = head.paths_from(base);
+    let is_reset = |entry: &Entry| match graph.get(&(entry.version, entry.branch)) {
+        Some(Parents::Merge([_, source])) => entry.fast_forward && !graph.contains_key(source),
+        _ => false,
+    };
+
     let entries = store.entries(head.branch(), retained_since(head, since)?)?;
     for entry in entries.local().up_to(head.version()).transactions() {
         let entry = entry?;
-        let restores = entry.restored.is_some();
+        let restores = entry.restored.is_some() || is_reset(&entry);
         // Only a comparison shows the schema changes of an entry whose changesets are derived.
         let is_unknown = entry.derived && entry.references.is_none();
         let may_count = restores || is_unknown || !entry.schema.is_empty();
