@@ -333,6 +333,14 @@ fn a_writer_waits_for_a_majority_as_long_as_its_busy_timeout_says() {
             }
         });
         alone.insert(2);
+
+        // After so long an outage, a node refuses reads at once until it has found the new leader.
+        let mut pause = maniac_sql_tests::cluster::pauses("the stopped nodes to find the leader");
+        for node in others {
+            while node.session.run("SELECT maniac_head()").is_err() {
+                pause();
+            }
+        }
         agree(&mut nodes, &BTreeSet::from([2]));
     }
 }

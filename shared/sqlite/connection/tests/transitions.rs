@@ -850,7 +850,7 @@ fn a_truncation_invalidates_the_page_cache() {
 #[test]
 fn a_writer_builds_on_the_commit_of_a_crashed_writer() {
     let mut left_behind = 0;
-    for seed in 1..=60 {
+    for seed in 1..=600 {
         let world = World::new(seed);
         let base = Host::with_database_on(&world).head("main");
         let dies = Box::new(|process: usize| {
