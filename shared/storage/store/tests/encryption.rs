@@ -509,6 +509,7 @@ fn a_pack_of_another_history_is_not_taken() {
     let store = fixture.open();
     commit(&store, BranchId::MAIN, &[(1, b'A'), (2, b'A')]).unwrap();
     drop(store);
+    let own = copy_of(&fixture, "own-history");
     let other = copy_of(&fixture, "other-history");
 
     let continue_history = |path: &Path, fill: u8| {
@@ -519,7 +520,7 @@ fn a_pack_of_another_history_is_not_taken() {
         assert_eq!(files.len(), 3, "a pack, a manifest and its copy");
         files
     };
-    let ours = continue_history(&fixture.path(), b'B');
+    let ours = continue_history(&own, b'B');
     let theirs = continue_history(&other, b'C');
 
     for (from, to) in theirs.iter().zip(&ours) {
@@ -528,7 +529,7 @@ fn a_pack_of_another_history_is_not_taken() {
         assert_eq!(original.len(), foreign.len());
         std::fs::write(to, foreign).unwrap();
         let read = fixture
-            .open_at(&fixture.path())
+            .open_at(&own)
             .map(|store| at(&store, BranchId::MAIN, 2));
         // The log has what the checkpoint has.
         assert_eq!(read.unwrap(), *b"BB");

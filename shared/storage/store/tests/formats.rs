@@ -119,8 +119,8 @@ fn entries_of_an_unknown_kind_are_skipped_or_refused() {
             );
         }
         refused(
-            &changed(&path, start, FLAGS, 4 | 32, with_head),
-            "an entry with flags 32",
+            &changed(&path, start, FLAGS, 4 | 64, with_head),
+            "an entry with flags 64",
         );
         refused(
             &changed(&path, start, FRAME_FORM, 7, with_head),
