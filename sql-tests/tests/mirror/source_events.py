@@ -17,6 +17,7 @@ from harness import DIST, MANIAC, ROOT, maniac, maniac_json
 from hosts import TOOLS
 from monitored import free_port
 from polling import eventually
+from repairs import assert_repaired
 from shells import Refusal, duckdb, sqlite
 
 #: The sources whose consumers must refuse to continue after an event. All others must follow it.
@@ -464,6 +465,15 @@ def a_history_is_complete_although_a_new_replica_is_slow():
             assert mirror.warnings == "NULL", vars(mirror)
 
 
+def refusal_of(shell, statement):
+    """Returns the message of a statement that must fail."""
+    try:
+        shell(statement)
+    except Refusal as refusal:
+        return str(refusal)
+    raise AssertionError(f"{statement} has succeeded")
+
+
 def prune_history(source):
     """Commits until the store retains none of the versions that it has now."""
     version = maniac_json("log", source.store, "-n", 1)[0]["version"]
@@ -540,12 +550,43 @@ def smoke_unnumbered_state_is_upgraded_and_a_newer_format_is_refused():
         ):
             mirror.shell(change)
             for attach in "CALL maniac_attach('m')", f"{mirror.attach}, resync := true)":
-                try:
-                    mirror.shell(attach)
-                except Refusal as refusal:
-                    assert "its state in format 2" in str(refusal), refusal
-                else:
-                    raise AssertionError(f"{attach} succeeds after {change}")
+                assert "its state in format 2" in refusal_of(mirror.shell, attach)
+
+
+@case
+def smoke_a_history_lists_the_time_in_which_its_table_was_not_selected():
+    source = Store("main")
+    source.write("CREATE TABLE other(v)")
+    with contextlib.closing(RestartedMirror(source)) as mirror:
+        mirror.rows()
+        mirror.shell(f"{mirror.attach}, tables := ['other'])")
+        source.write("INSERT INTO t VALUES (9, 1); DELETE FROM t WHERE id = 9")
+        mirror.shell("CALL maniac_wait('m'); CALL maniac_detach('m')")
+
+        mirror.shell(f"{mirror.attach}, tables := NULL)")
+
+        assert mirror.rows() == source.rows()
+        assert "between the versions 3 and 5" in mirror.warnings, mirror.warnings
+
+
+@case
+def smoke_a_lake_that_has_lost_its_state_row_reveals_no_excluded_table():
+    source = Store("main")
+    source.write("CREATE TABLE secrets(v)")
+    attach = f"CALL maniac_attach('{source.name}', lake := 'lake'"
+    tables = "SELECT table_name FROM duckdb_tables() WHERE table_name IN ('t', 'secrets')"
+    with contextlib.closing(duckdb()) as shell:
+        shell(f"LOAD '{TOOLS}/ducklake.duckdb_extension'; ATTACH 'ducklake:lake.ducklake' AS lake")
+        shell(f"{attach}, exclude_tables := ['secrets']); CALL maniac_detach('shop')")
+        shell("DELETE FROM lake.shop._maniac_state")
+
+        assert "may have excluded the table secrets" in refusal_of(
+            shell, f"{attach}, resync := true)"
+        )
+
+        shell(f"{attach}, resync := true, exclude_tables := ['secrets'])")
+        assert shell(tables) == ["t"]
+    assert_repaired("lake.shop._maniac_state")
 
 
 @case

@@ -11,9 +11,7 @@ use maniac_model::sql::{Name, Sql, ident, sql};
 use maniac_sink::{repeat_aborted, state};
 use maniac_views::ViewDefinitions;
 
-use crate::attach::found::other_process;
 use crate::attach::predecessor::Predecessor;
-use crate::attach::refusal::Refusal;
 use crate::history::rows::{recorded_changes, run_all};
 use crate::source_views::SourceViews;
 use crate::state::mapper::Mapper;
@@ -21,16 +19,13 @@ use crate::state::mapper::Mapper;
 /// The prefix of all names that a mirror gives to tables and views of its own.
 const INTERNAL_PREFIX: &str = "_maniac_";
 
-/// Fails if a process runs the outdated schema, or if that has the only copy of a history's rows.
+/// Fails if the outdated schema has the only copy of a history's rows.
 pub(crate) fn check(
     session: &Lease,
     source: &dyn Source,
     outdated: &Predecessor,
     newest: &Predecessor,
 ) -> Result<()> {
-    if let Some(process) = other_process(&outdated.state) {
-        return Err(Refusal::OtherProcess(process).to_error(&outdated.target, &source.identity()));
-    }
     for name in replaced_histories(session, outdated, newest) {
         let mut missing = sql!(
             "FROM ({}) EXCEPT FROM ({})",

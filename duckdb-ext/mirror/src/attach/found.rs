@@ -3,13 +3,13 @@
 use maniac_base::{Presence, Version};
 use maniac_duckdb_host::sessions::Lease;
 use maniac_model::error::Result;
+use maniac_sink::MissingFiles;
 use maniac_sink::state::{self, StateRow};
 use maniac_sink::upgrade::{applied_time, applied_version};
-use maniac_sink::{MissingFiles, Owner, is_alive};
 use parking_lot::Mutex;
 
 use super::inspection::Inspection;
-use super::predecessor::Predecessor;
+use super::predecessor::{Predecessor, other_process};
 use crate::definition::Definition;
 use crate::mirror::Mirror;
 use crate::options::MirrorOptions;
@@ -215,11 +215,4 @@ fn find_applied_commit(
 pub(super) fn has_left_cluster(row: &StateRow, cluster: Option<u32>) -> bool {
     let former = row.attachment().unwrap_or_default().cluster;
     former.is_some() && former != cluster
-}
-
-/// Returns the id of another process on this machine that owns a mirror.
-pub(super) fn other_process(row: &StateRow) -> Option<u32> {
-    // A token that cannot be parsed, such as that of a released mirror, names no process.
-    let owner = Owner::parse(&row.owner)?;
-    is_alive(&owner).then_some(owner.process)
 }

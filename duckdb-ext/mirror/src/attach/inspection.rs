@@ -181,7 +181,11 @@ fn restore_files(
     if let Some(ids) = missing.get(STATE_TABLE) {
         // Refuse before the catalog is changed, so that the file can still be restored.
         if !options.resync && !is_running {
-            return Err(lost(target, STATE_TABLE, "resync := true"));
+            return Err(lost(
+                target,
+                STATE_TABLE,
+                "resync := true and all its former options",
+            ));
         }
         // Abandon the missing files, so that the table can be read below.
         files.abandon(session, ids)?;

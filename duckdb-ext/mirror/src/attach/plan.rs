@@ -149,7 +149,10 @@ fn check_state<'f>(
         check_source(state, request)?;
     }
     match state.other_process {
-        Some(process) => Err(Refusal::OtherProcess(process)),
+        Some(process) => Err(Refusal::OtherProcess {
+            process,
+            schema: request.target.display_name(),
+        }),
         None => Ok(()),
     }
 }

@@ -13,7 +13,7 @@ use maniac_model::source::Identity;
 use maniac_model::sql::{Name, literal, sql};
 use maniac_sink::state::{self, StateRow};
 use maniac_sink::upgrade::{applied_time, applied_version};
-use maniac_sink::{DATABASE_TYPES, Target};
+use maniac_sink::{DATABASE_TYPES, Owner, Target, is_alive};
 
 use crate::definition::Definition;
 
@@ -27,6 +27,8 @@ pub(crate) struct Predecessor {
     pub definition: Definition,
     /// True for a lake that stores the definition of a tiered mirror.
     pub is_lake_tier: bool,
+    /// The id of another process on this machine that runs the schema.
+    pub other_process: Option<u32>,
 }
 
 impl Predecessor {
@@ -52,6 +54,7 @@ impl Predecessor {
         Ok(Predecessor {
             target,
             attachment: state.attachment().unwrap_or_default(),
+            other_process: other_process(&state),
             state,
             definition,
             is_lake_tier,
@@ -172,4 +175,11 @@ impl Predecessor {
     pub(crate) fn version(&self) -> Version {
         Version(self.definition.version)
     }
+}
+
+/// Returns the id of another process on this machine that owns a mirror.
+pub(super) fn other_process(row: &StateRow) -> Option<u32> {
+    // A token that cannot be parsed, such as that of a released mirror, names no process.
+    let owner = Owner::parse(&row.owner)?;
+    is_alive(&owner).then_some(owner.process)
 }

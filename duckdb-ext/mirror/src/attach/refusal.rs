@@ -32,8 +32,8 @@ pub(super) enum Refusal<'f> {
     LostCommit { applied: Version, head: Version },
     /// The cluster has been recovered, and may lack the applied commit.
     UnprovenCommit { applied: Version },
-    /// Another process on this machine runs the mirror.
-    OtherProcess(u32),
+    /// Another process on this machine runs the mirror in this schema.
+    OtherProcess { process: u32, schema: String },
 }
 
 impl Refusal<'_> {
@@ -82,8 +82,8 @@ impl Refusal<'_> {
                 "shows version {applied} of another cluster than that of {location}, whose history does not prove that \
                  it has this version, as after a recovery"
             )),
-            Refusal::OtherProcess(process) => format!(
-                "process {process} on this machine applies changes to {name}: call maniac_detach there first, or end it"
+            Refusal::OtherProcess { process, schema } => format!(
+                "process {process} on this machine applies changes to {schema}: call maniac_detach there first, or end it"
             ),
         })
     }

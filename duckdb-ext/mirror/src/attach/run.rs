@@ -11,11 +11,13 @@ use maniac_sink::{
 use parking_lot::Mutex;
 
 use super::create::Creation;
-use super::found::Found;
+use super::found::{Found, Stored};
 use super::inspection::{Inspection, Occasion};
 use super::plan::{AttachPlan, Outcome, Reopening, TierChange, decide};
 use super::request::Request;
-use super::{discard, given_mappings, named_tables, reload, resume, suitability, tier_conversion};
+use super::{
+    discard, given_mappings, named_tables, reload, resume, salvage, suitability, tier_conversion,
+};
 use crate::applier::Applier;
 use crate::audit::Audit;
 use crate::execute::load::LoadObserver;
@@ -54,7 +56,7 @@ pub fn attach(
     let (mut continuity, mut found) = read_target(&session, mirror, &options)?;
     found.add_schemas(&session, mirror, &options)?;
     let plan = make_plan(&found, mirror, &options, Occasion::Attach)?;
-    check_plan(&session, mirror, &options, &plan)?;
+    check_plan(&session, mirror, &options, &found, &plan)?;
 
     // Empty the schemas that are out of date. This is the first change.
     if let Some(succession) = &plan.succession {
@@ -263,8 +265,13 @@ fn check_plan(
     session: &Lease,
     mirror: &Mirror,
     options: &MirrorOptions,
+    found: &Found,
     plan: &AttachPlan<'_>,
 ) -> Result<()> {
+    if matches!(found.stored, Stored::LostState) && options.selection.is_all() {
+        let _lake = mirror.lake_lock.as_deref().map(Mutex::lock);
+        salvage::check_lost_selection(session, mirror, &found.missing)?;
+    }
     if let Some(succession) = &plan.succession {
         if succession.needs_check {
             suitability::check(session, mirror, options, succession.newest)?;

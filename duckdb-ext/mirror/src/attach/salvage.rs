@@ -6,7 +6,8 @@
 use std::sync::Arc;
 
 use maniac_base::Version;
-use maniac_model::error::Result;
+use maniac_duckdb_host::Session;
+use maniac_model::error::{Error, Result};
 use maniac_model::reload::ReloadReason;
 use maniac_model::schema::{COLUMNS_TABLE, REJECTS_TABLE, STATE_TABLE};
 use maniac_model::sql::{Name, sql};
@@ -18,7 +19,36 @@ use crate::attach::reload;
 use crate::execute::context::Context;
 use crate::execute::load::LoadObserver;
 use crate::execute::stats::LoadedTable;
+use crate::mirror::Mirror;
 use crate::plan::OnFailedMapping;
+use crate::state::mapper::Mapper;
+
+/// Fails if a mirror that has lost its state row, and its selection with it, lacks one of the
+/// source's tables. It may have excluded that. The caller holds the lake's lock.
+pub(super) fn check_lost_selection(
+    session: &Session,
+    Mirror { source, target, .. }: &Mirror,
+    missing: &MissingFiles,
+) -> Result<()> {
+    if missing.contains_key(COLUMNS_TABLE) {
+        return Ok(());
+    }
+    let mirrored = state::read_tables(session, target)?;
+    let mapper = Mapper::read(session, target)?.unwrap_or_default();
+    for table in source.tables(source.head()?)? {
+        let is_mirrored =
+            mirrored.position(&table.name).is_some() || mapper.is_stopped(&table.name);
+        if !is_mirrored && !table.is_virtual {
+            return Err(Error::input(format!(
+                "{} has lost its options, and may have excluded the table {}: give tables or exclude_tables again, \
+                 or tables := ['*'] for all, and repeat its other options too",
+                target.display_name(),
+                table.name
+            )));
+        }
+    }
+    Ok(())
+}
 
 /// Recreates the metadata tables and reloads all tables, in one transaction. `version` is that of the
 /// state row, if it is readable.

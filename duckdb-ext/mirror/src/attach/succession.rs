@@ -96,6 +96,15 @@ impl<'f> Succession<'f> {
         }
 
         let is_new = !found.has_mirror() || outdated.iter().any(|schema| schema.is_in(target));
+        // A schema that is emptied or left behind must not go on changing.
+        let left = is_new.then_some(&newest);
+        for schema in outdated.iter().chain(left) {
+            if let Some(process) = schema.other_process {
+                let schema = schema.target.display_name();
+                return Err(Refusal::OtherProcess { process, schema });
+            }
+        }
+
         let was_tier = schemas
             .iter()
             .any(|schema| schema.is_in(target) && schema.is_lake_tier);

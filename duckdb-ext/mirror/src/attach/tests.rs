@@ -77,6 +77,7 @@ fn schema(database: &str, attachment: Attachment, number: u64) -> Predecessor {
         state: state_row(&attachment),
         is_lake_tier: database == "lake" && attachment.options.is_tiered(),
         attachment,
+        other_process: None,
         definition: Definition {
             number,
             version: APPLIED.0,
@@ -151,7 +152,8 @@ fn found(has: &dyn Fn(&str) -> bool, database: &str) -> Found {
             schema("other", attachment(0, true), 2),
         ),
     ];
-    for (word, other) in others {
+    for (word, mut other) in others {
+        other.other_process = has("other_running").then_some(78);
         if has(word) && other.target.catalog != database {
             found.schemas.push(other);
         }
@@ -161,6 +163,7 @@ fn found(has: &dyn Fn(&str) -> bool, database: &str) -> Found {
     {
         let mut own = schema(database, own, if has("changed_since") { 2 } else { 1 });
         own.state = state.row.clone();
+        own.other_process = state.other_process;
         found.schemas.push(own);
     }
     found
@@ -282,7 +285,7 @@ fn each_outcome() {
         ("empty successor", "move from other"),
         ("empty hot_tier its_lake", "move from lake"),
         ("successor", "empty db, move from other"),
-        ("successor restored running", "empty db, move from other"),
+        ("successor restored", "empty db, move from other"),
         ("", "resume"),
         ("widen", "resume"),
         ("left_cluster", "resume"),
@@ -326,6 +329,8 @@ fn each_refusal_and_its_remedy() {
         ("lake recovery restored", "LostCommit", "resync := true"),
         ("pruned left_cluster", "UnprovenCommit", "resync := true"),
         ("running", "OtherProcess", "process 77"),
+        ("successor running", "OtherProcess", "changes to db.shop"),
+        ("empty successor other_running", "OtherProcess", "changes to other.shop"),
         ("running resync", "OtherProcess", "maniac_detach"),
         ("lake lost_files running", "OtherProcess", "maniac_detach"),
     ];
@@ -399,6 +404,9 @@ fn no_combination_loses_rows_unasked_or_takes_a_running_mirror() {
             continue;
         };
 
+        let other_process = case.found.state().and_then(|state| state.other_process);
+        assert_eq!(other_process, None, "{words}");
+
         // Only a target that inherits may be emptied, and never the schema that it inherits from.
         let mut is_emptied = false;
         if let Some(succession) = &plan.succession {
@@ -424,7 +432,6 @@ fn no_combination_loses_rows_unasked_or_takes_a_running_mirror() {
             assert!(matches!(reopening, Reopening::Salvage { .. }), "{words}");
             continue;
         };
-        assert_eq!(state.other_process, None, "{words}");
         let is_lost = matches!(state.presence, Presence::Absent { .. });
         assert!(case.options.resync || !is_lost, "{words}");
         let can_continue = state.presence == Presence::Present

@@ -1,5 +1,7 @@
 //! Plans a change of the mappings or of the selection, at the version that the mirror has.
 
+use std::collections::HashSet;
+
 use maniac_model::error::Result;
 use maniac_model::reload::ReloadReason;
 use maniac_model::schema::{Mapping, Mappings};
@@ -113,6 +115,13 @@ impl Planner<'_> {
     ) -> Result<Plan<'static>> {
         let version = self.before.version;
         let sources = self.selected_tables(version)?;
+        // The history of a table that is no longer selected ends with an open gap.
+        let selected: HashSet<&Name> = sources.iter().map(|source| &source.name).collect();
+        for table in self.before.tables.iter() {
+            if !selected.contains(&table.source) {
+                self.mapper.open_gap(&table.source, version);
+            }
+        }
         self.drop_all_but(&sources);
 
         // Find the tables to load, and stop those whose unchanged mappings fail.
