@@ -162,6 +162,15 @@ impl Matrix<'_> {
         db
     }
 
+    /// Completes a policy. The changes of a world without foreign keys leave rows without a parent.
+    fn on_conflict(&self, policy: &str) -> String {
+        if self.world.foreign_keys {
+            policy.to_owned()
+        } else {
+            format!("{policy}, ignore foreign keys")
+        }
+    }
+
     /// Creates a branch of `main`, and makes one change on it.
     fn branch(&self, name: &str, change: &Change, side: &str, number: &str) -> Branch {
         query(
@@ -211,10 +220,16 @@ impl Matrix<'_> {
         failures
     }
 
-    /// Both sides did the same: nothing is in the way, and nothing changes.
+    /// Both sides did the same: nothing changes. Only an equal number or new row is a conflict.
     fn twice(&mut self, left: &Branch, same: &Branch) -> Vec<String> {
         let mut failures = Vec::new();
-        match self.merge(&Way::new(left, same, "abort", true), &mut failures) {
+        let mut outcome = self.merge(&Way::new(left, same, "abort", true), &mut failures);
+        if let Outcome::Refused { message, .. } = &outcome
+            && message.contains("may be two")
+        {
+            outcome = self.merge(&Way::new(left, same, "theirs", true), &mut failures);
+        }
+        match outcome {
             Outcome::Merged { state, .. } => failures.extend(differ(&left.state, &state)),
             Outcome::Refused { message, .. } => failures.push(message),
         }
@@ -357,7 +372,9 @@ impl Matrix<'_> {
         let kept = own(&db);
         let triggers = triggers(&db);
 
-        let merged = query(&db, "SELECT maniac_merge(?1, ?2)", [&from.name[..], policy]);
+        let on_conflict = self.on_conflict(policy);
+        let merge = "SELECT maniac_merge(?1, ?2)";
+        let merged = query(&db, merge, [&from.name, &on_conflict]);
 
         // Whatever the outcome, the connection keeps its settings and its TEMP triggers.
         let mut faults = Vec::new();
@@ -467,7 +484,8 @@ impl Matrix<'_> {
         state::read(&db);
 
         let mut faults = Vec::new();
-        match query(&db, "SELECT maniac_merge(?1) ->> '$.conflicts'", [merged]) {
+        let merge = "SELECT maniac_merge(?1, ?2) ->> '$.conflicts'";
+        match query(&db, merge, [merged, &self.on_conflict("abort")]) {
             Ok(conflicts) => {
                 if conflicts.concat() != ["0"] {
                     faults.push(format!("conflicts: {conflicts:?}"));
