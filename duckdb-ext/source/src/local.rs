@@ -545,7 +545,8 @@ impl LocalSource {
             // The branch's history begins after that time.
             Err(StoreError::BeforeHistory { .. }) => Ok(None),
             // The nodes that have joined a cluster lack the versions from before it, so the rows
-            // that the replica began with may be new. They count as written when its history begins.
+            // that the replica began with may be new. They count as written when its history
+            // begins.
             Err(StoreError::HistoryPruned { oldest, .. }) if is_cluster => {
                 let oldest_ms = self.store().status().map_err(of_store)?.history.oldest_ms;
                 let start_ms = *self.history_start_ms.get_or_init(|| oldest_ms);

@@ -50,7 +50,7 @@ pub(crate) struct FileHandle {
     /// Points to SQLite's pointer to the connection that uses the file. Null until
     /// `SQLITE_FCNTL_PDB`.
     pub connection: *mut *mut ffi::sqlite3,
-    /// For a journal, the database that it belongs to, which SQLite closes after it. Otherwise null.
+    /// The database of a journal, which SQLite closes after it. Null for any other file.
     pub journalled: *mut OpenFile,
     /// True if a lock failed with `SQLITE_BUSY` and no write lock was granted since.
     pub was_busy: bool,

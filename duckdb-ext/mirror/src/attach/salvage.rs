@@ -50,8 +50,8 @@ pub(super) fn check_lost_selection(
     Ok(())
 }
 
-/// Recreates the metadata tables and reloads all tables, in one transaction. `version` is that of the
-/// state row, if it is readable.
+/// Recreates the metadata tables and reloads all tables, in one transaction. `version` is that of
+/// the state row, if it is readable.
 pub(crate) fn rebuild(
     applier: &mut Applier,
     version: Option<Version>,

@@ -803,7 +803,8 @@ impl TieredSink {
         Ok(Some(rows))
     }
 
-    /// Returns true if the lake has lost commits or files, and [`SinkOperations::find_drift`] must run.
+    /// Returns true if the lake has lost commits or files, and [`SinkOperations::find_drift`] must
+    /// run.
     pub fn has_unchecked_loss(&self) -> bool {
         self.checked_at.unwrap_or(0) != self.link.losses().0
     }

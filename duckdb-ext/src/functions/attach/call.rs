@@ -61,8 +61,8 @@ pub(crate) fn read(instance: &Instance, args: &Args, first: &str) -> Result<Call
     {
         return Err(Error::input(
             "a mirror cannot be attached inside a transaction, whose snapshot would not show the new rows: \
-                 attach it before BEGIN (in a dbt hook, set transaction: false). If your client always sends \
-                 BEGIN, give next_transaction := true, and commit before the query",
+             attach it before BEGIN (in a dbt hook, set transaction: false). If your client always sends \
+             BEGIN, give next_transaction := true, and commit before the query",
         ));
     }
     Ok(call)

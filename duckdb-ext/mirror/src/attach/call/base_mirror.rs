@@ -13,8 +13,8 @@ use maniac_sink::Target;
 use crate::attach::overlay::{ForkTables, fork};
 use crate::mirror::Mirror;
 
-/// Returns a closure that validates the base mirror and forks its tables. `find` returns the running
-/// mirror of a name.
+/// Returns a closure that validates the base mirror and forks its tables. `find` returns the
+/// running mirror of a name.
 pub fn fork_of(
     find: impl FnOnce(&str) -> Result<Arc<Mirror>> + 'static,
     base_name: String,

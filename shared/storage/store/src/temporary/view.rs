@@ -132,7 +132,7 @@ impl TemporaryView {
     }
 
     /// Makes the writer's pages the head of the branch. The transaction stays the writer.
-    /// `deletions` gets the pages before and after the transaction, and returns what it has deleted.
+    /// `deletions` compares the pages before and after it, and returns the ids that it has freed.
     ///
     /// # Errors
     /// `TemporaryBranchEnded`.
