@@ -586,6 +586,11 @@ def smoke_a_lake_that_has_lost_its_state_row_reveals_no_excluded_table():
 
         shell(f"{attach}, resync := true, exclude_tables := ['secrets'])")
         assert shell(tables) == ["t"]
+
+        # The error's other remedy shows the table.
+        shell("CALL maniac_detach('shop'); DELETE FROM lake.shop._maniac_state")
+        shell(f"{attach}, resync := true, tables := ['*'])")
+        assert sorted(shell(tables)) == ["secrets", "t"]
     assert_repaired("lake.shop._maniac_state")
 
 

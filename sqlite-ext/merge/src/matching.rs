@@ -264,9 +264,10 @@ impl Matching {
     /// Removes the conflicts of equal new rows that the history shows to be one restored row.
     fn accept_rows_restored_twice(&self, plan: &mut MergePlan) -> Result<()> {
         let row_of = |conflict: &Conflict| {
-            let is_equal_row = conflict.is_equal_change && conflict.op == Some(Op::Insert);
-            let id = conflict.id().filter(|_| is_equal_row)?;
-            Some((conflict.table.clone(), id))
+            if !conflict.is_equal_change || conflict.op != Some(Op::Insert) {
+                return None;
+            }
+            Some((conflict.table.clone(), conflict.id()?))
         };
         let mut equal_rows = BTreeMap::<_, Vec<_>>::new();
         for (table, id) in plan.conflicts.iter().filter_map(row_of) {

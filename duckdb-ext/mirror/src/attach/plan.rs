@@ -84,9 +84,11 @@ pub(super) fn decide<'f>(
         Some(succession) if succession.is_new => Some(succession.newest),
         _ => None,
     };
-    // A target that inherits is emptied first, so its own state does not count.
-    let state = found.state().filter(|_| predecessor.is_none());
-    let row = state.map(|state| &state.row);
+    let row = match predecessor {
+        // A target that inherits is emptied first, so its own state does not count.
+        Some(_) => None,
+        None => found.state().map(|state| &state.row),
+    };
     let former = row.or(predecessor.map(|predecessor| &predecessor.state));
     let options = complete_options(request, former, row);
 

@@ -16,6 +16,8 @@ use maniac_sqlite_format::{
 };
 use maniac_store::ReusedIds;
 
+use crate::page_one::schema_cookie;
+
 /// The number of inserts that are examined in one transaction.
 const MAX_INSERTS: usize = 16;
 /// A transaction that writes more pages is not examined, because that would read them all again.
@@ -80,7 +82,7 @@ impl InsertWatch {
         }
     }
 
-    /// Returns the tables whose last row the transaction has deleted and inserted anew.
+    /// Returns the tables whose last row the transaction has replaced by a new one.
     pub(crate) fn take_reused_ids(&mut self, pages: CommitPages<'_>) -> ReusedIds {
         let changes = mem::take(&mut self.changes) as usize;
         // A deletion and an insert are two changes.
@@ -150,8 +152,12 @@ pub(crate) fn deleted_ends(pages: CommitPages<'_>) -> Option<ReusedIds> {
         return None;
     }
 
-    let old_schema = Schema::read(pages.before).ok()?;
     let new_schema = Schema::read(pages.after).ok()?;
+    let old_schema = if schema_cookie(pages.before) == schema_cookie(pages.after) {
+        &new_schema
+    } else {
+        &Schema::read(pages.before).ok()?
+    };
     let mut ends = ReusedIds::new();
     for table in tables_with_ids(&new_schema) {
         let Some(old_table) = old_schema.table(&table.name) else {

@@ -31,10 +31,9 @@ impl MirrorFinder<'_> {
     pub(super) fn source_and_mirror(&self) -> Result<(String, Option<Existing>)> {
         let first = &self.call.first;
         let schema = self.given.mirror.schema.as_ref().map(Name::from);
-        // The first argument may be a mirror's name, unless it has a slash or `schema` gives
-        // another name.
-        let may_be_name =
-            !first.contains('/') && schema.as_ref().is_none_or(|schema| schema == first);
+        let is_path = first.contains('/');
+        let has_other_name = schema.as_ref().is_some_and(|schema| schema != first);
+        let may_be_name = !is_path && !has_other_name;
         if may_be_name && let Some(existing) = self.by_name(first)? {
             return Ok((
                 source_of_named(self.host, first, &existing)?,
