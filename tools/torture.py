@@ -253,6 +253,7 @@ SUITES = {
     "tier_readers": sql("tier_readers::", ROUNDS=40),
     "lake_ageing": sql("lake_ageing::(random_|compaction_)", max_scale=4, SCALE=1),
     "lake_snapshots": sql("lake_snapshots::.*random_", max_scale=4, STEPS=90),
+    "replica_faults": sql("replica_faults::random_", max_scale=4, ROUNDS=16),
     "lake_options": sql("lake_snapshots::options_of_"),
     "lake_costs": sql("lake_costs::|lake_files::sizes_"),
     "lake_maintenance": sql("lake_maintenance::"),

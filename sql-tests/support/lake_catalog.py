@@ -54,6 +54,13 @@ def catalog_at(port):
     return f"postgres:host=127.0.0.1 port={port} user=postgres dbname=lake sslmode=disable gssencmode=disable"
 
 
+def under_host_name(name):
+    """Returns the prefix of a command that runs under another host name, if one is given."""
+    if name is None:
+        return []
+    return ["unshare", "-ru", "sh", "-c", 'hostname "$0" && exec "$@"', name]
+
+
 class Postgres:
     """A server with the database `lake`. It runs until this program ends."""
 
@@ -188,7 +195,8 @@ class DuckDB:
     """A DuckDB process with the lake attached as `lake`. Calling it runs SQL, and returns tuples.
 
     `setup` is SQL that runs before the lake is attached. `tools` is the folder of the shell. In
-    DuckDB 2.0, MANIAC_LAKE_FORMAT selects the format of a new lake.
+    DuckDB 2.0, MANIAC_LAKE_FORMAT selects the format of a new lake. With `host_name`, the process
+    seems to be on another machine.
     """
 
     def __init__(
@@ -199,8 +207,10 @@ class DuckDB:
         database=":memory:",
         setup="",
         tools=TOOLS,
+        host_name=None,
     ):
         command = [
+            *under_host_name(host_name),
             tools / "duckdb",
             "-unsigned",
             "-init",

@@ -52,6 +52,14 @@ pub fn is_out_of_memory(message: &str) -> bool {
             .is_some_and(of_appender)
 }
 
+/// Returns true if a message says that object storage has refused a request's credentials. S3
+/// answers an expired token with 400, and the answer to a HEAD request has no body that says so.
+pub fn is_refused_by_storage(message: &str) -> bool {
+    ["(HTTP 400", "(HTTP 401", "(HTTP 403"]
+        .iter()
+        .any(|status| message.contains(status))
+}
+
 /// Returns an error's message for a client. It omits DuckDB's quotation of the statement, which may
 /// contain a secret, and the class that DuckDB gives to the failures of our own functions.
 pub fn without_statement(error: &Error) -> String {

@@ -77,7 +77,9 @@ pub use chunk::TableWriter;
 pub use columns::{columns, table_exists};
 pub use ddl_guard::DdlGuard;
 pub use entry::load;
-pub use error::{database_error, is_out_of_memory, without_class, without_statement};
+pub use error::{
+    database_error, is_out_of_memory, is_refused_by_storage, without_class, without_statement,
+};
 pub use executor::Executor;
 pub use exit::{
     Busy, Finalizer, are_statements_forbidden, busy, drop_unless_exiting, finalize_at_exit,

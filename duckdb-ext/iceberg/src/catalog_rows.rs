@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use maniac_base::{Kind, Version};
-use maniac_duckdb_host::Session;
+use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Joined, Sql, literal, literals, sql};
 use maniac_sink::FilePins;
@@ -99,20 +99,25 @@ impl CatalogRows<'_> {
         self.pins().release(&sql!("schema_id = {schema_id}"))
     }
 
-    /// Reads the schema's row, and the history and the current manifests of each table.
-    pub(crate) fn read(&self) -> Result<(LastPublication, BTreeMap<String, TableState>)> {
+    fn select(
+        &self,
+        columns: &'static str,
+        table: &'static str,
+        condition: &'static str,
+    ) -> Result<Vec<Row>> {
         let Lake {
-            catalog,
-            schema_id,
-            schema,
-            ..
+            catalog, schema_id, ..
         } = self.lake;
-        let select = |columns: &'static str, table: &'static str, condition: &'static str| {
-            self.session.rows(&sql!(
-                "SELECT {columns} FROM {catalog}.{table} WHERE schema_id = {schema_id}{condition}"
-            ))
-        };
-        let Some(mut row) = select("format, version, published_ms", SCHEMAS, "")?.pop() else {
+        self.session.rows(&sql!(
+            "SELECT {columns} FROM {catalog}.{table} WHERE schema_id = {schema_id}{condition}"
+        ))
+    }
+
+    /// Reads the schema's row.
+    pub(crate) fn last_publication(&self) -> Result<LastPublication> {
+        let schema = &self.lake.schema;
+        let mut rows = self.select("format, version, published_ms", SCHEMAS, "")?;
+        let Some(mut row) = rows.pop() else {
             return Err(Error::not_found(format!(
                 "{schema} is no longer published: attach it again with iceberg := true"
             )));
@@ -124,17 +129,21 @@ impl CatalogRows<'_> {
                 format!("a newer version of Maniac has published {schema}"),
             ));
         }
-        let last_publication = LastPublication {
+        Ok(LastPublication {
             version: row.optional()?.map(Version),
             time_ms: row.get()?,
-        };
+        })
+    }
 
+    /// Reads the schema's row, and the history and the current manifests of each table.
+    pub(crate) fn read(&self) -> Result<(LastPublication, BTreeMap<String, TableState>)> {
+        let last_publication = self.last_publication()?;
         let mut tables: BTreeMap<String, TableState> = BTreeMap::new();
-        for mut row in select("table_name, history", TABLES, "")? {
+        for mut row in self.select("table_name, history", TABLES, "")? {
             let name = row.get()?;
             tables.entry(name).or_default().history = parse(&row.get::<String>()?)?;
         }
-        let manifests = select(
+        let manifests = self.select(
             "table_name, manifest",
             FilePins::TABLE,
             " AND manifest IS NOT NULL",

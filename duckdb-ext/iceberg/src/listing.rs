@@ -40,6 +40,10 @@ impl Listing {
         self.0.lock().clone()
     }
 
+    pub(crate) fn clear(&self) {
+        *self.0.lock() = None;
+    }
+
     pub(crate) fn update(&self, change: impl FnOnce(&mut Status)) {
         change(self.0.lock().get_or_insert_default());
     }

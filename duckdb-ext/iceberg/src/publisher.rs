@@ -106,6 +106,45 @@ impl Publisher {
         }))
     }
 
+    /// Shows in `listing` what another replica has published, and writes nothing.
+    ///
+    /// # Errors
+    /// Fails if the lake's catalog cannot be read.
+    pub fn follow(connection: &Connection, listing: &Listing) -> Result<()> {
+        let Connection {
+            session, target, ..
+        } = connection;
+        let publishes = match FilePins::find(session, target) {
+            Some(catalog) => is_published(session, &catalog, &target.schema)?,
+            None => false,
+        };
+        let (Some(lake), true) = (target.as_lake(), publishes) else {
+            listing.clear();
+            return Ok(());
+        };
+        // The errors of this replica's own publications are over.
+        listing.update(|status| status.error = None);
+
+        let lake = Lake::find(session, lake)?;
+        let catalog_rows = CatalogRows {
+            session,
+            lake: &lake,
+        };
+        let listed_ms = listing.status().unwrap_or_default().published_ms;
+        if catalog_rows.last_publication()?.time_ms == listed_ms {
+            return Ok(());
+        }
+        let (last_publication, tables) = session.in_transaction(|| catalog_rows.read())?;
+        let published = Published {
+            lake,
+            last_publication,
+            tables,
+            stale_hints: BTreeSet::new(),
+        };
+        published.list(connection, listing);
+        Ok(())
+    }
+
     /// Publishes the relations that have changed, expires old snapshots, and updates the listing.
     ///
     /// # Errors

@@ -26,6 +26,7 @@ use crate::plan::recovery::{self, Decision, FailedMappings, Recovery};
 use crate::plan::{ChangedRows, ChangedTable};
 use crate::privacy::wal::PrivateWal;
 use crate::read::changes::changed_tables;
+use crate::replica::{Replica, ReplicaRole};
 use crate::source_views::{SourceView, SourceViews};
 use crate::state::MirrorState;
 use crate::state::mapper::Mapper;
@@ -70,6 +71,8 @@ pub struct Applier {
     pub(crate) private_wal: Option<PrivateWal>,
     /// Set for a served mirror in memory.
     pub(crate) record: Option<RecordFile>,
+    /// Set if the mirror can have several replicas.
+    pub(crate) replica: Option<Arc<Replica>>,
 }
 
 impl Applier {
@@ -87,6 +90,7 @@ impl Applier {
             transactions: 0,
             private_wal: None,
             record: None,
+            replica: None,
         }
     }
 
@@ -113,6 +117,31 @@ impl Applier {
     /// Returns the source version that the mirror contains.
     pub fn version(&self) -> Version {
         self.state.version
+    }
+
+    /// Returns true if the applier is in a lake that another replica writes. It then runs no
+    /// transaction, and its state is that of the last snapshot that it has followed.
+    pub(crate) fn is_standby(&self) -> bool {
+        self.lake().is_some() && self.role() == ReplicaRole::Standby
+    }
+
+    /// Returns the role of the applier's replica. A mirror that cannot have several is the writer.
+    pub(crate) fn role(&self) -> ReplicaRole {
+        match &self.replica {
+            Some(replica) => replica.role(),
+            None => ReplicaRole::Writer,
+        }
+    }
+
+    /// Fails if the applier [is a standby](Applier::is_standby).
+    pub(crate) fn check_not_standby(&self) -> Result<()> {
+        match &self.replica {
+            Some(replica) if self.is_standby() => {
+                let name = &self.sink.target().schema;
+                replica.membership().check_writer(name)
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(crate) fn revision(&self) -> Revision {
@@ -216,6 +245,9 @@ impl Applier {
         &mut self,
         mut work: impl FnMut(&mut Context) -> Result<T>,
     ) -> (Result<T>, MirrorState) {
+        if let Err(error) = self.check_not_standby() {
+            return (Err(error), self.state.clone());
+        }
         self.transactions += 1;
         if let Some(wal) = &self.private_wal {
             wal.prepare();
@@ -392,7 +424,7 @@ impl Applier {
 
     /// Reads the mirror's state again if a transaction is [in doubt](InDoubt).
     pub(crate) fn reconcile(&mut self) -> Result<()> {
-        if self.in_doubt == InDoubt::Nothing {
+        if self.in_doubt == InDoubt::Nothing || self.is_standby() {
             Ok(())
         } else {
             self.reread_state()
@@ -402,6 +434,7 @@ impl Applier {
     /// Reads the applied version from the sink, and the rest of the state if it may have changed.
     /// Fails with `Fenced` after a takeover, and with `Expired` if the version is unknown.
     pub(crate) fn reread_state(&mut self) -> Result<()> {
+        self.check_not_standby()?;
         // In a lake, check that the catalog has not lost any of the mirror's commits.
         self.connection().verify()?;
         // The transaction may have changed row ids, so forget the cached ones.
@@ -745,6 +778,9 @@ impl Applier {
     /// Restarts the stopped tables and views without waiting for their timers, if their rows have
     /// changed.
     pub(crate) fn restart_now(&mut self) -> Result<()> {
+        if self.is_standby() {
+            return Ok(());
+        }
         if self.restart.take_scheduled() {
             self.restart_tables()?;
         }

@@ -111,6 +111,19 @@ impl Definition {
             && self.resynced_ms == other.resynced_ms
     }
 
+    /// Returns true if this definition's histories have rows that fall into one of these gaps.
+    pub(crate) fn has_rows_in(&self, gaps: &[HistoryGap]) -> bool {
+        let is_shared = |gap: &HistoryGap| {
+            let mut own = self.gaps.iter().filter(|own| own.history == gap.history);
+            own.any(|own| {
+                let end = gap.until.unwrap_or(u64::MAX).min(self.version);
+                own.after <= gap.after && own.until.is_none_or(|until| until >= end)
+            })
+        };
+        gaps.iter()
+            .any(|gap| gap.after < self.version && self.records(&gap.history) && !is_shared(gap))
+    }
+
     /// Returns true if a mapping adds to the history with this name.
     pub(crate) fn records(&self, history: &str) -> bool {
         self.mappings.with_history(history).is_some()

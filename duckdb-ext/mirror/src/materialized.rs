@@ -1,14 +1,53 @@
 //! Creates, plans and drops a mirror's incremental materialized views.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use maniac_duckdb_host::parse_seconds;
+use maniac_model::config::ViewConfig;
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::Name;
-use maniac_views::{Functions, MaterializedView, OLD, PlannedStep, SHADOW, ViewRequest};
+use maniac_views::{ALWAYS, Functions, MaterializedView, OLD, PlannedStep, SHADOW, ViewRequest};
 
 use crate::applier::Applier;
 use crate::evolution::driver::Evolver;
 use crate::execute::context::ViewPlans;
+
+/// Parses the `refresh` option: a duration, or `always`. A duration is at least one second.
+///
+/// # Errors
+/// Fails for any other text.
+pub fn refresh_of(text: Option<&str>) -> Result<Option<Duration>> {
+    match text {
+        None => Ok(None),
+        Some("always") => Ok(Some(ALWAYS)),
+        Some(text) => Ok(Some(parse_seconds(
+            "refresh",
+            text,
+            Duration::from_secs(1),
+        )?)),
+    }
+}
+
+/// Returns the request for a view of a configuration.
+///
+/// # Errors
+/// Fails if its options are not valid.
+pub fn request_of<'c>(name: &'c str, config: &'c ViewConfig) -> Result<ViewRequest<'c>> {
+    let refresh = refresh_of(config.refresh.as_deref())?;
+    if config.deferred && refresh == Some(ALWAYS) {
+        return Err(Error::input(format!(
+            "view {name}: refresh := 'always' stores no rows, so leave out deferred"
+        )));
+    }
+    Ok(ViewRequest {
+        name,
+        sql: &config.query,
+        refresh,
+        is_deferred: config.deferred,
+        partition_by: &config.partition_by,
+    })
+}
 
 /// Returns how a query would be maintained as a view, without creating one.
 pub fn plan(applier: &mut Applier, sql: &str, functions: Arc<Functions>) -> Vec<PlannedStep> {
@@ -82,6 +121,7 @@ pub fn create(
 /// # Errors
 /// Fails if the view does not exist.
 pub fn request_refresh(applier: &mut Applier, name: &str) -> Result<(MaterializedView, bool)> {
+    applier.check_not_standby()?;
     applier.reconcile()?;
     let is_due = applier.context().state.views.request_refresh(name);
     let view = applier

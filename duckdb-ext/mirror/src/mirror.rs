@@ -21,6 +21,7 @@ use crate::applier::Applier;
 use crate::execute::copy::CopyProgress;
 use crate::options::BatchOptions;
 use crate::pipeline::Pipeline;
+use crate::replica::{Replica, ReplicaRole};
 use crate::role::Role;
 use crate::status::report::{Report, RunState};
 use crate::worker::scheduler::Health;
@@ -60,7 +61,7 @@ pub struct Mirror {
     pub location: String,
     /// The database and schema that hold the tables.
     pub target: Target,
-    settings: BatchOptions,
+    settings: Mutex<BatchOptions>,
     /// The mirrored branch.
     pub source: Arc<dyn Source>,
     /// The lock that lets only one of this instance's mirrors work in a lake at a time. `None` for
@@ -70,6 +71,8 @@ pub struct Mirror {
     pub role: Role,
     /// The handle of a hot tier's lake tier.
     lake_tier: Option<Arc<Mirror>>,
+    /// Set if the mirror can have several replicas. Both tiers have the same.
+    pub replica: Option<Arc<Replica>>,
     /// The source and the options of the attach, including the key file.
     pub attachment: Attachment,
     /// Names the materialized view that the thread is computing. Set when the thread starts.
@@ -120,11 +123,12 @@ impl Mirror {
             name: target.schema.clone(),
             location,
             target,
-            settings,
+            settings: Mutex::new(settings),
             source,
             lake_lock,
             role: Role::Whole,
             lake_tier: None,
+            replica: None,
             activity: OnceLock::new(),
             attachment,
             waker: OnceLock::new(),
@@ -159,7 +163,28 @@ impl Mirror {
 
     /// Returns the batch options.
     pub fn settings(&self) -> BatchOptions {
-        self.settings
+        *self.settings.lock()
+    }
+
+    pub(crate) fn set_settings(&self, settings: BatchOptions) {
+        *self.settings.lock() = settings;
+    }
+
+    /// Returns false if another replica writes the mirror's lake, or this one is still taking over.
+    pub fn is_writer(&self) -> bool {
+        let replica = self.replica.as_ref();
+        replica.is_none_or(|replica| replica.role() == ReplicaRole::Writer)
+    }
+
+    /// Checks that this replica [is the writer](Mirror::is_writer).
+    ///
+    /// # Errors
+    /// Returns an input error that names the writer.
+    pub fn check_writer(&self) -> Result<()> {
+        match &self.replica {
+            Some(replica) => replica.membership().check_writer(&self.name),
+            None => Ok(()),
+        }
     }
 
     /// Returns a copy of the current status.
@@ -297,6 +322,10 @@ impl Mirror {
         self.inner.lock().report.applied
     }
 
+    pub(crate) fn complete(&self) -> Version {
+        self.inner.lock().report.complete
+    }
+
     /// Returns true if the worker may have something to read after `seen`. It opens no file. Other
     /// branches count only while a caller waits, who may have named one of their versions.
     pub(crate) fn has_commits_after(&self, seen: Version) -> bool {
@@ -378,6 +407,13 @@ impl Mirror {
             inner.desired_state = DesiredState::Stopped;
             if let Some((_, counter)) = &inner.report.copying {
                 counter.cancel();
+            }
+            // The attach may be waiting for another replica's initial load.
+            if let Some(replica) = &self.replica
+                && inner.report.state == RunState::Copying
+                && replica.role() == ReplicaRole::Standby
+            {
+                replica.stop();
             }
         }
         self.wake();
@@ -691,6 +727,10 @@ impl Mirror {
     /// Takes the next command. After running it, the worker must call `update` to wake its caller.
     pub(crate) fn next_command(&self) -> Option<Command> {
         self.inner.lock().commands.pop_front()
+    }
+
+    pub(crate) fn has_command(&self) -> bool {
+        !self.inner.lock().commands.is_empty()
     }
 
     /// Returns true if a command, a pause or a stop is pending.

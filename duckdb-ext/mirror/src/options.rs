@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use maniac_model::config::{Attachment, Options};
-use maniac_model::schema::{Mappings, OnMismatch, Selection};
+use maniac_model::config::{Attachment, Options, ViewConfig};
+use maniac_model::schema::{Mappings, OnMismatch, Pairs, Selection};
 use maniac_sink::MaintenanceChange;
 
 use crate::attach::overlay::ForkTables;
@@ -26,10 +26,15 @@ pub struct MirrorOptions {
     pub iceberg: Option<bool>,
     /// Mappings that replace all stored ones.
     pub mappings: Option<Mappings>,
+    /// The views that the caller will create or replace after the attach.
+    pub views: Pairs<ViewConfig>,
     /// Forks the mirror that a new mirror overlays. It is not called for an existing mirror.
     pub over: Option<ForkTables>,
     /// Reloads all tables, even if they were loaded from a different source.
     pub resync: bool,
+    /// True if a service repeats its attach. Where the mirror can have several replicas, a
+    /// configuration that another has stored since then stays.
+    pub is_restart: bool,
 }
 
 /// Controls how a running mirror groups and writes commits.

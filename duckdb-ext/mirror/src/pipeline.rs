@@ -1,14 +1,19 @@
 //! Groups the parts of an attached mirror that its worker thread owns.
 
+use std::time::Instant;
+
 use maniac_model::error::{Error, Result};
 use maniac_sink::{Continuity, MaintenanceRequest, MaintenanceStep, StepReport, state};
 
 use crate::applier::Applier;
 use crate::audit::Audit;
+use crate::definition::Definition;
 use crate::evolution::driver::Evolver;
 use crate::execute::context::Context;
 use crate::lake::iceberg::IcebergExport;
 use crate::lake::maintenance;
+use crate::replica::ReplicaRole;
+use crate::role::Role;
 use crate::status::report::OverdueWork;
 use crate::tiers;
 use crate::tiers::lake_tier::{InventoryTrigger, LakeTier};
@@ -26,15 +31,44 @@ pub struct Pipeline {
     pub(crate) lake_error: Option<Error>,
     /// Set from the end of the attach until the work that earlier processes have left is done.
     pub(crate) overdue_work: Option<OverdueWork>,
+    pub(crate) followed: FollowedLake,
+}
+
+/// What a standby has read of its lake.
+#[derive(Default)]
+pub(crate) struct FollowedLake {
+    /// The snapshot that the applier's state describes.
+    pub snapshot: Option<i64>,
+    /// The lake's newest snapshot at the last complete read, which may be another client's.
+    pub examined: Option<i64>,
+    /// The definition that the lake stores for its tiers.
+    pub definition: Option<Definition>,
+    /// The time at which the publication to Iceberg was last read.
+    pub listed_at: Option<Instant>,
 }
 
 impl Pipeline {
+    /// Creates a pipeline that neither audits nor publishes.
+    pub(crate) fn new(applier: Applier, role: &Role) -> Pipeline {
+        Pipeline {
+            applier,
+            evolver: Evolver::default(),
+            audit: Audit::default(),
+            lake_tier: role.lake_tier_link().cloned().map(LakeTier::new),
+            iceberg: None,
+            lake_error: None,
+            overdue_work: None,
+            followed: FollowedLake::default(),
+        }
+    }
+
     /// Runs maintenance on all of the mirror's tables, including views, histories and shadows.
     /// A mirror that publishes to Iceberg then does so, and shows a failure in its status.
     ///
     /// # Errors
     /// The error names the first step that failed. The other steps still run.
     pub fn maintain(&mut self, request: &MaintenanceRequest) -> Result<Vec<StepReport>> {
+        self.applier.check_not_standby()?;
         let outcome = maintenance::run(&mut self.applier, request);
         let Some(iceberg) = &mut self.iceberg else {
             return outcome;
@@ -88,7 +122,12 @@ impl Pipeline {
         let Some(lake_tier) = &mut self.lake_tier else {
             return tiers::make_tier_move(&mut self.applier);
         };
-        let synced = lake_tier.sync(&mut self.applier);
+        // The hot tier of any other replica follows the lake's definition, and must not replace it.
+        let synced = match self.applier.role() {
+            ReplicaRole::Standby => return Ok(()),
+            ReplicaRole::TakingOver => lake_tier.publish_flush(&mut self.applier),
+            ReplicaRole::Writer => lake_tier.sync(&mut self.applier),
+        };
         if let Some(iceberg) = &mut self.iceberg
             && iceberg.is_due(&self.applier)
         {
@@ -104,9 +143,16 @@ impl Pipeline {
     /// Fails if the lake cannot be read, or if a table's tiering rule fails. In the second case the
     /// inventory is still published, and the other tables' rules take effect.
     pub fn publish_inventory(&mut self, trigger: InventoryTrigger) -> Result<()> {
-        match &mut self.lake_tier {
-            Some(lake_tier) => lake_tier.publish_inventory(&mut self.applier, trigger),
-            None => self.applier.reconcile(),
+        let Some(lake_tier) = &mut self.lake_tier else {
+            return self.applier.reconcile();
+        };
+        if !self.applier.is_standby() {
+            return lake_tier.publish_inventory(&mut self.applier, trigger);
+        }
+        match self.followed.snapshot {
+            Some(snapshot) => lake_tier.publish_snapshot(&self.applier, snapshot, trigger),
+            // The standby's first read of the lake publishes one.
+            None => Ok(()),
         }
     }
 
@@ -116,8 +162,10 @@ impl Pipeline {
     /// Fails if the transaction fails. The next flush tries again.
     pub fn store_hot_tier(&mut self) -> Result<()> {
         match &self.lake_tier {
-            Some(lake_tier) => lake_tier.store_definition(&mut self.applier),
-            None => Ok(()),
+            Some(lake_tier) if self.applier.role() == ReplicaRole::Writer => {
+                lake_tier.store_definition(&mut self.applier)
+            }
+            _ => Ok(()),
         }
     }
 
@@ -128,6 +176,9 @@ impl Pipeline {
     pub fn detach(&mut self) -> Result<()> {
         // Cancel a comparison with the source that may be running on another connection.
         self.audit.suspend();
+        if self.applier.is_standby() {
+            return Ok(());
+        }
         let release = |cx: &mut Context| {
             state::release(cx.sink.connection(), cx.state.version)?;
             cx.set_commit_message("detached")

@@ -185,6 +185,27 @@ impl Continuity {
         Ok(())
     }
 
+    /// Continues as a new applier, which has attached later than all others.
+    pub fn attach_again(&mut self) {
+        self.attached_ms = now_ms();
+    }
+
+    /// Returns the id of the newest snapshot of a catalog on a server, or `None` if the catalog may
+    /// have gone back since the last call. It is for a standby, which has no commits to prove.
+    ///
+    /// # Errors
+    /// Fails like [`Continuity::restart`].
+    pub fn follow(&mut self, session: &Session) -> Result<Option<i64>> {
+        match self.check_commits(session) {
+            Ok(()) => Ok(Some(self.baseline.id)),
+            Err(_) if self.discontinuity.is_some() => {
+                self.restart(session)?;
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     /// Fails unless the lake has all of the mirror's commits. After a failure, also checks their
     /// files. Call it between transactions.
     ///

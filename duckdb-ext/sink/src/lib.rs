@@ -31,6 +31,7 @@
 //!   prepare                makes a database or a lake safe for a mirror
 //!   workarounds/           for the faults of DuckDB 1.5
 //!   state, owner           the metadata tables: applied version, owning process, columns
+//!   replica_table          the replicas of a mirror in PostgreSQL, and the lease of its writer
 //!   continuity, lake_files prove that a lake still has the mirror's commits and files
 //!   lake_snapshots         reads a lake's snapshots and their labels
 //!   netting                reduces a batch to one change per key
@@ -71,6 +72,7 @@ mod plain_keys;
 mod prepare;
 mod ranges;
 pub mod repairs;
+mod replica_table;
 mod rows_job;
 mod sink;
 mod staged_history;
@@ -86,8 +88,8 @@ pub use connection::{Connection, TransactionEnd, repeat_aborted};
 pub use continuity::{Continuity, Discontinuity};
 pub use costs::Costs;
 pub use ducklake::{
-    AUTHOR, CatalogFiles, DuckLakeSink, FilePins, erasure, reuse, snapshot_at_version,
-    starvation_advice, upgrade,
+    AUTHOR, CatalogFiles, DuckLakeSink, FilePins, erasure, has_new_metadata, newest_own_snapshot,
+    reuse, snapshot_at_version, starvation_advice, upgrade,
 };
 pub use forking::{Fork, Sharing};
 pub use interface::{Batch, Changes, Drift, OldRows, Operation, SinkOperations, Storage};
@@ -99,9 +101,10 @@ pub use maintenance::{
     MaintenanceChange, MaintenanceRequest, MaintenanceSettings, MaintenanceStep, StepReport,
 };
 pub use native::{NativeSink, indexes};
-pub use owner::{Owner, is_alive, new_owner};
+pub use owner::{Owner, has_ended, is_alive, new_owner};
 pub use prepare::prepare_target;
 pub use ranges::Ranges;
+pub use replica_table::{Announcement, ReplicaRow, ReplicaState, ReplicaTable};
 pub use rows_job::RowsJob;
 pub use sink::Sink;
 pub use staged_history::{HistoryLayout, StagedHistory};

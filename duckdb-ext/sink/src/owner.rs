@@ -31,6 +31,12 @@ impl Owner {
         )
     }
 
+    /// Names the process for a person.
+    pub fn describe(&self) -> String {
+        let name = self.host.split(' ').next().unwrap_or_default();
+        format!("process {} on {name}", self.process)
+    }
+
     /// Parses a token. Returns `None` if it is empty or malformed.
     pub fn parse(token: &str) -> Option<Owner> {
         // The host comes last, because it may contain slashes.
@@ -67,6 +73,11 @@ pub fn is_alive(owner: &Owner) -> bool {
     owner.host == host_id()
         && owner.process != std::process::id()
         && process_start_time(owner.process) == Some(owner.started)
+}
+
+/// Returns true if the owner was a process on this machine, and has ended.
+pub fn has_ended(owner: &Owner) -> bool {
+    owner.host == host_id() && process_start_time(owner.process) != Some(owner.started)
 }
 
 #[cfg(test)]

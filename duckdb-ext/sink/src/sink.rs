@@ -23,7 +23,8 @@ pub enum Sink {
 }
 
 impl Sink {
-    /// Opens the sink for the connection's target.
+    /// Opens the sink for the connection's target. That of a lake writes nothing before its
+    /// [`DuckLakeSink::reset`].
     ///
     /// - `low_lag` indexes larger native tables during their load.
     /// - `link` makes the sink one tier of a tiered mirror.

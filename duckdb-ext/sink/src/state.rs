@@ -440,7 +440,10 @@ pub fn unreadable(session: &Session, target: &Target, error: &Error) -> Error {
                 target.display_name()
             ))
         }
-        _ => Error::input(format!("the state of the mirror cannot be read: {error}")),
+        _ => Error::with_kind(
+            error.kind(),
+            format!("the state of the mirror cannot be read: {error}"),
+        ),
     }
 }
 

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::io::{self, BufWriter, Read, Write};
 use std::net::Shutdown;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
@@ -18,13 +18,15 @@ use maniac_disk::os::{LocalListener, LocalStream};
 use maniac_disk::threads;
 use maniac_duckdb_host::sessions::Lease;
 use maniac_duckdb_host::{
-    Activity, Field, Function, Parameter, Session, busy, is_out_of_memory, without_statement,
+    Activity, Field, Function, Parameter, Session, busy, is_out_of_memory, is_refused_by_storage,
+    without_statement,
 };
 use maniac_mirror::Mirror;
 use maniac_model::error::{DatabaseCause, Error, ErrorClass, Result};
 use maniac_model::sql::{Name, Sql, ident, sql};
 use maniac_monitor::Observer;
 use maniac_route::protocol::{Command, CommandOutcome, Format, Reply, receive, send};
+use maniac_sink::state;
 use maniac_status::{ReportedState, StatusReply};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -61,6 +63,7 @@ pub(crate) static LISTEN: Function<Instance> = Function {
             observer,
             label: Mutex::default(),
             queries: 0.into(),
+            has_refused_lake: false.into(),
         };
         Arc::new(server).listen(&name).map_err(Error::source)?;
         Ok(Box::new(std::iter::once(Ok(vec![Field::text(name)]))))
@@ -74,6 +77,8 @@ struct CommandServer {
     label: Mutex<String>,
     /// The number of SELECT commands that are being answered.
     queries: AtomicUsize,
+    /// True once a query has shown that the storage of a lake refuses this process's credentials.
+    has_refused_lake: AtomicBool,
 }
 
 impl CommandServer {
@@ -137,14 +142,20 @@ impl CommandServer {
                     instance.mirror(&mirror)?;
                 }
                 let mirrors = self.observer.mirrors();
-                let lacks_memory = mirrors.iter().any(|row| {
-                    row.state == ReportedState::Error
-                        && row.last_error.as_deref().is_some_and(is_out_of_memory)
-                });
+                let has_failed = |has_cause: fn(&str) -> bool| {
+                    let mut failed = mirrors
+                        .iter()
+                        .filter(|row| row.state == ReportedState::Error);
+                    failed.any(|row| row.last_error.as_deref().is_some_and(has_cause))
+                };
+                let lacks_memory = has_failed(is_out_of_memory);
+                let lacks_credentials = has_failed(is_refused_by_storage)
+                    || self.has_refused_lake.load(Ordering::Acquire);
                 let tiers = self.observer.tiers();
                 json!(StatusReply {
                     mirrors,
                     lacks_memory,
+                    lacks_credentials,
                     tiers
                 })
             }
@@ -189,10 +200,28 @@ impl CommandServer {
                     Ok(None)
                 };
                 self.queries.fetch_sub(1, Ordering::AcqRel);
+                // An idle mirror does not notice that its credentials have expired.
+                if warnings.as_ref().is_err_and(is_refusal) && has_refused_lake(&instance) {
+                    self.has_refused_lake.store(true, Ordering::Release);
+                }
                 warnings?.into()
             }
         })
     }
+}
+
+fn is_refusal(error: &Error) -> bool {
+    is_refused_by_storage(&error.to_string())
+}
+
+/// Returns true if the storage refuses to read a mirror's own state. A query can name other files.
+fn has_refused_lake(instance: &Instance) -> bool {
+    let mirrors = instance.mirrors();
+    let lake = mirrors.iter().find_map(|mirror| mirror.in_lake());
+    let (Some(lake), Ok(session)) = (lake, instance.sessions.lease()) else {
+        return false;
+    };
+    state::read(&session, &lake.target).is_err_and(|error| is_refusal(&error))
 }
 
 /// Waits until a mirror or a set has all earlier commits. Fails if `query` may read the history

@@ -32,6 +32,7 @@ fn erase(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
             mirror.name
         )));
     };
+    mirror.check_writer()?;
     let options = ErasureOptions {
         all_snapshots: args.flag("all_snapshots"),
         keep_histories: args.flag("keep_histories"),

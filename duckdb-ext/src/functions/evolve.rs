@@ -12,7 +12,7 @@ use maniac_model::schema::Mapping;
 use maniac_views::ViewRequest;
 
 use super::map::{PARAMETERS, mapping_of, mapping_request};
-use super::materialized_views::{functions, refresh_of};
+use super::materialized_views::functions;
 use crate::instance::Instance;
 
 const COLUMNS: &[(&str, Kind)] = &[
@@ -67,7 +67,7 @@ fn evolve(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let keep = args
         .seconds("rollback_window", Duration::from_secs(1))?
         .unwrap_or(DEFAULT_ROLLBACK_WINDOW);
-    let refresh = refresh_of(args.text("refresh").as_deref())?;
+    let refresh = maniac_mirror::materialized::refresh_of(args.text("refresh").as_deref())?;
     let partition_by = args.texts("partition_by");
     let statuses = match args.text("query") {
         None if refresh.is_none() => {

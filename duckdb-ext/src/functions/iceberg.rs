@@ -42,6 +42,7 @@ fn publish(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
             mirror.name
         )));
     };
+    mirror.check_writer()?;
     // A paused mirror publishes the version that it has.
     if mirror.desired_state() == DesiredState::Running {
         tiers::catch_up(&mirror)?;

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows, parse_seconds};
+use maniac_duckdb_host::{Args, Field, Function, Kind, Parameter, Rows};
 use maniac_mirror::tiers::{change_definition, commit_definition};
 use maniac_mirror::{Mirror, RunState};
 use maniac_model::config::ViewConfig;
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::Name;
-use maniac_views::{ALWAYS, Functions, MaterializedView, PlannedStep, ViewRequest};
+use maniac_views::{Functions, MaterializedView, PlannedStep};
 
 use crate::instance::Instance;
 
@@ -222,40 +222,13 @@ pub(crate) fn make_view(
     name: &str,
     config: &ViewConfig,
 ) -> Result<MaterializedView> {
-    let refresh = refresh_of(config.refresh.as_deref())?;
-    let is_deferred = config.deferred;
-    if is_deferred && refresh == Some(ALWAYS) {
-        return Err(Error::input(format!(
-            "view {name}: refresh := 'always' stores no rows, so leave out deferred"
-        )));
-    }
     let name = name.to_string();
-    let sql = config.query.clone();
+    let config = config.clone();
     let functions = functions(instance)?;
-    let partition_by = config.partition_by.clone();
     mirror.with_applier(move |applier| {
-        let request = ViewRequest {
-            name: &name,
-            sql: &sql,
-            refresh,
-            is_deferred,
-            partition_by: &partition_by,
-        };
+        let request = maniac_mirror::materialized::request_of(&name, &config)?;
         maniac_mirror::materialized::create(applier, &request, functions)
     })
-}
-
-/// Parses the `refresh` option: a duration, or `always`. A duration is at least one second.
-pub(crate) fn refresh_of(text: Option<&str>) -> Result<Option<Duration>> {
-    match text {
-        None => Ok(None),
-        Some("always") => Ok(Some(ALWAYS)),
-        Some(text) => Ok(Some(parse_seconds(
-            "refresh",
-            text,
-            Duration::from_secs(1),
-        )?)),
-    }
 }
 
 fn plan(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {

@@ -28,6 +28,8 @@ pub(crate) static STATUS: Function<Instance> = Function {
         ("source", Kind::Text),
         ("branch", Kind::Text),
         ("target", Kind::Text),
+        ("role", Kind::Text),
+        ("writer", Kind::Text),
         ("widened_columns", Kind::Integer),
         ("widened", Kind::Text),
         ("rounded_values", Kind::Integer),
@@ -242,11 +244,14 @@ pub(crate) fn row(mirror: &Mirror) -> MirrorRow {
         reloads.add(&lake.reloads);
     }
 
+    let replica = mirror.replica.as_ref();
     MirrorRow {
         mirror: Some(mirror.name.to_string()),
         source: Some(mirror.location.clone()),
         branch: Some(mirror.source.identity().branch),
         target: Some(mirror.target.display_name()),
+        role: replica.map(|replica| replica.role().to_string()),
+        writer: replica.and_then(|replica| replica.writer()),
         state: match reported_state(state) {
             ReportedState::Streaming if has_stops => ReportedState::Degraded,
             state => state,
@@ -342,8 +347,8 @@ fn back_pressure(mirror: &Mirror, state: RunState, pending: usize, lag_ms: i64) 
     // when.
     let (link, _) = mirror.tiers()?;
     let (rows, since) = link.unflushed();
-    let is_late = since.is_some_and(|since| since.elapsed() > link.rules.flush_interval * 2);
-    if is_late || rows > 2 * link.rules.flush_rows {
+    let is_late = since.is_some_and(|since| since.elapsed() > link.rules().flush_interval * 2);
+    if is_late || rows > 2 * link.rules().flush_rows {
         return Some("more than two flushes wait for the lake".to_string());
     }
     None

@@ -175,11 +175,11 @@ fn tiers(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 
     let session = instance.sessions.lease()?;
     let inventory = link.inventory();
+    let rules = link.rules();
     let mut rows = Vec::new();
     for (table, parts) in tables {
         // The option may name a column that the table does not have at present.
-        let age = link
-            .rules
+        let age = rules
             .age_column
             .get(&table.name)
             .filter(|age| table.output_columns().iter().any(|(name, _)| *name == age));
@@ -215,7 +215,7 @@ pub(crate) fn cold_and_warm<'t>(
     table: &'t LakeTable,
 ) -> (Vec<&'t DataFile>, Vec<&'t DataFile>) {
     table.files.iter().partition(|file| {
-        link.rules
+        link.rules()
             .cold
             .as_ref()
             .is_some_and(|(directory, _)| file.is_in(directory))

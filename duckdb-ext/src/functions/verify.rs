@@ -24,10 +24,10 @@ pub(crate) static VERIFY: Function<Instance> = Function {
 
 fn verify(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
-    // The lake tier comes first, because the hot tier reads it.
+    // The lake tier comes first, because the hot tier reads it. A standby leaves it to the writer.
     let tiers = match mirror.tiers() {
-        Some((_, lake)) => vec![lake, &mirror],
-        None => vec![&mirror],
+        Some((_, lake)) if mirror.is_writer() => vec![lake, &mirror],
+        _ => vec![&mirror],
     };
 
     let mut rows = Vec::new();

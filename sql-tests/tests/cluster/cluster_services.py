@@ -164,6 +164,21 @@ def no_cluster_is_founded_over_a_backup():
 
 
 @case
+def all_nodes_stop_in_order_if_the_bucket_has_every_commit():
+    """The last node gets the leadership, whose blank entry it cannot upload without a majority."""
+    os.mkdir("bucket")
+    cluster = seeded(settings=f'remote = "file://{os.getcwd()}/bucket"')
+    for key in range(2, 6):
+        cluster.start().await_health()
+        write("a", key)
+        eventually(lambda: query("a", "SELECT maniac_wait_remote()"), retried=sqlite3.Error)
+        leader = cluster.leader()
+        first, last = NAMES.replace(leader, "")
+        for name in first, leader, last:
+            cluster.stop(name)
+
+
+@case
 def a_stopping_leader_transfers_its_leadership_and_no_application_takes_over():
     """A stopping leader transfers its leadership, and no application takes over its node."""
     os.environ["MANIAC_LOG"] = "maniac_raft=info"

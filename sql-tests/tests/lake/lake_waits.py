@@ -9,7 +9,6 @@ import signal
 import sqlite3
 import subprocess
 import threading
-import unittest.mock
 
 from cases import case, run_case
 from lake_catalog import DuckDB, Postgres, Proxy, SqlError, eventually, open_store, refused
@@ -228,11 +227,11 @@ def take_over(shop, is_due, work="maintain", expire=False):
     ((snapshot,),) = shop.duck("FROM lake.current_snapshot()")
     rows = shop.app.execute(ROWS.format("")).fetchall()
 
-    # The old mirror wakes up and stops, and the successor's snapshot is intact.
+    # The old mirror wakes up and stands by, and the successor's snapshot is intact.
     old.process.send_signal(signal.SIGCONT)
     call.join()
     shop.write()
-    eventually(lambda: "no longer applied" in str(old("SELECT last_error FROM maniac_status()")))
+    eventually(lambda: old("SELECT role FROM maniac_status()") == [("standby",)])
     old.kill()
     shop.converges()
     assert shop.duck(f"FROM lake.shop.t AT (VERSION => {snapshot}) ORDER BY id") == rows
@@ -244,12 +243,7 @@ HOST_NUMBERS = itertools.count()
 
 def on_new_host(catalog):
     """Starts DuckDB under another host name."""
-    start = subprocess.Popen
-    prefix = ["unshare", "-ru", "sh", "-c", f'hostname host{next(HOST_NUMBERS)} && exec "$@"', "sh"]
-    with unittest.mock.patch(
-        "subprocess.Popen", lambda command, **options: start(prefix + command, **options)
-    ):
-        return DuckDB(catalog)
+    return DuckDB(catalog, host_name=f"host{next(HOST_NUMBERS)}")
 
 
 def nth(number, word=b""):

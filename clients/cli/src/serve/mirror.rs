@@ -31,15 +31,17 @@ use crate::signals;
 
 /// The variable in which DuckDB's extension looks for the path of a mirror's record.
 const RECORD_VARIABLE: &str = "MANIAC_SERVED_RECORD";
+/// The variable that tells the extension to keep what other replicas have changed since the start.
+const RESTART_VARIABLE: &str = "MANIAC_SERVED_RESTART";
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The process is restarted after this many checks without memory. Until then the mirror retries by
 /// itself, because a query may release its memory.
 const MAX_CHECKS_WITHOUT_MEMORY: u32 = 5;
 /// The dashboard waits this long for a process.
 const OBSERVER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The errors after which a stopped mirror is restarted. With another kind it would stop again, or
-/// fence its successor.
-const RESTARTED_KINDS: [Kind; 4] = [
+/// The errors after which a stopped mirror is restarted. With another kind it would stop again.
+const RESTARTED_KINDS: [Kind; 5] = [
+    Kind::Stale,
     Kind::Unavailable,
     Kind::Internal,
     Kind::Full,
@@ -56,6 +58,8 @@ pub(crate) struct MirrorService {
     log: ProblemLog,
     /// It outlasts the restarts of the mirror's process.
     serving_lock: Option<ServingLock>,
+    /// True once a process has attached the mirror with the service's settings.
+    has_attached: bool,
 }
 
 impl MirrorService {
@@ -74,6 +78,7 @@ impl MirrorService {
             observer,
             log,
             serving_lock: None,
+            has_attached: false,
         }
     }
 
@@ -144,6 +149,7 @@ impl MirrorService {
         // `None` keeps DuckDB's default block size.
         DuckDb::start(database.as_deref(), None, |command| {
             command.envs(record.map(|path| (RECORD_VARIABLE, path)));
+            command.envs(self.has_attached.then_some((RESTART_VARIABLE, "1")));
             command.current_dir(&self.settings.directory);
             if self.settings.quack.is_some() {
                 // httpfs would copy the backup's credentials into settings, so hide them.
@@ -213,7 +219,7 @@ impl MirrorService {
         if !settings.setup.is_empty() {
             // DuckDB would try to download the extension that defines the type of a secret, so load
             // the provided ones first.
-            for extension in ["httpfs", "postgres_scanner"] {
+            for extension in ["httpfs", "aws", "postgres_scanner"] {
                 duckdb.load_if_provided(extension)?;
             }
         }
@@ -299,6 +305,7 @@ impl MirrorService {
         let key = (self.settings.name.clone(), self.settings.store.clone());
         let Err(failure) = attached else {
             proven.insert(key, self.settings.clone());
+            self.has_attached = true;
             return Ok(());
         };
         // These are the first settings of this mirror, so there are none to return to.
@@ -329,6 +336,7 @@ impl MirrorService {
         self.log.started(&message);
 
         let mut checks_without_memory = 0;
+        let mut logged_role = None;
         loop {
             let status: StatusReply = parse_answer(socket.ask(&self.observer.status_request())?)?;
             if status.lacks_memory {
@@ -343,7 +351,26 @@ impl MirrorService {
                 ));
             }
 
+            // A new process runs `setup` again, which reads the current credentials.
+            if status.lacks_credentials {
+                return Err(Failure::new(
+                    Kind::Unavailable,
+                    "the lake's storage refuses the credentials, which may have expired",
+                ));
+            }
+
             let rows = status.mirrors;
+            if let Some(role) = rows.first().and_then(|row| row.role.clone())
+                && logged_role.as_ref() != Some(&role)
+            {
+                log(
+                    &self.context,
+                    "info",
+                    &self.name(),
+                    &format!("role: {role}"),
+                );
+                logged_role = Some(role);
+            }
             let problems = rows.iter().flat_map(mirror_problems);
             self.log.set(
                 problems

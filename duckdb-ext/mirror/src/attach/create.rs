@@ -8,6 +8,7 @@ use maniac_model::sql::sql;
 use maniac_sink::Connection;
 use parking_lot::Mutex;
 
+use super::found::await_commit;
 use super::inherit::Start;
 use super::overlay::Overlay;
 use super::predecessor::Predecessor;
@@ -89,6 +90,7 @@ impl Creation<'_> {
             None => None,
         };
 
+        let has_replicas = applier.replica.is_some();
         let cx = &mut applier.context();
         // Only a lake creates the schema here, in a transaction of its own. Otherwise the load
         // does.
@@ -111,6 +113,9 @@ impl Creation<'_> {
         let mut at = over.as_ref().map(Overlay::at).or(flushed);
         let mut start = None;
         if let Some(Predecessor { definition, .. }) = predecessor {
+            if has_replicas {
+                await_commit(cx.source, Version(definition.version))?;
+            }
             let preferred = match at {
                 Some(at) => at,
                 None => cx.source.head()?,
@@ -236,6 +241,16 @@ impl InitialLoad<'_> {
         if let Some((predecessor, start)) = self.inheritance {
             target.check_names_free(&taken_names, &predecessor.inherited_names(session))?;
             inherit::histories(cx.sink.connection(), predecessor, &self.mappings)?;
+            // Another replica may have flushed since the definition was read, so the copies may have
+            // later commits.
+            let mapper = &mut cx.state.mapper;
+            if matches!(self.role, Role::HotTier(_))
+                && mapper.has_histories()
+                && let Some(current) = Definition::of_tiers(session, &predecessor.target)?
+                && current.version > mapper.histories_at()
+            {
+                mapper.set_history_start(current.version, mapper.resynced_ms());
+            }
             if !start.is_seamless {
                 jump = Some(Jump {
                     from: start.inherited_at,

@@ -1,8 +1,11 @@
 //! Reads what an attach must know into plain data, from which the [plan](super::plan) is made.
 
+use std::time::Duration;
+
 use maniac_base::{Presence, Version};
 use maniac_duckdb_host::sessions::Lease;
 use maniac_model::error::Result;
+use maniac_model::source::Source;
 use maniac_sink::MissingFiles;
 use maniac_sink::state::{self, StateRow};
 use maniac_sink::upgrade::{applied_time, applied_version};
@@ -15,6 +18,9 @@ use crate::mirror::Mirror;
 use crate::options::MirrorOptions;
 use crate::role::Role;
 use crate::state::mapper::Mapper;
+
+/// How long an attach waits for its source to reach the version of its lake.
+pub(super) const SOURCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What the target, the other databases and the source say about a mirror.
 ///
@@ -148,6 +154,9 @@ impl StoredState {
         let branch = mirror.source.identity();
         let applied =
             applied_version(session, &mirror.target, &branch, &row)?.unwrap_or(row.version);
+        if mirror.replica.is_some() && row.store == branch.store {
+            await_commit(&*mirror.source, applied)?;
+        }
         // Another store or branch has no version in common with the mirror.
         let presence = if row.store == branch.store && row.branch_id == branch.branch_id {
             find_applied_commit(session, mirror, &row, applied)?
@@ -164,15 +173,29 @@ impl StoredState {
             let (_, hot) = session.with_lakes_paused(|session| state::find(session, &link.hot))?;
             hot_version = hot.map(|hot| hot.version);
         }
+        // Among replicas, the lease decides who writes.
+        let other_process = match mirror.replica {
+            Some(_) => None,
+            None => other_process(&row),
+        };
         Ok(StoredState {
             applied,
             presence,
             source_head: mirror.source.head()?,
-            other_process: other_process(&row),
+            other_process,
             hot_version,
             row,
         })
     }
+}
+
+/// Lets a source get a commit that another replica, whose source may be ahead, has written to the
+/// lake. The source may still lack it afterwards.
+pub(super) fn await_commit(source: &dyn Source, version: Version) -> Result<()> {
+    if source.head()? < version {
+        source.catch_up(SOURCE_TIMEOUT)?;
+    }
+    Ok(())
 }
 
 /// Asks the mirror's own store and branch for the applied commit.

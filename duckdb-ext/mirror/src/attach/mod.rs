@@ -9,7 +9,8 @@
 //! ```
 //!
 //! `run` takes one target through the three phases. A tiered mirror passes them twice, its lake
-//! tier first. A running mirror whose lake has lost commits or files passes them again.
+//! tier first. A running mirror whose lake has lost commits or files passes them again, and so does a
+//! standby that takes over. `standby` decides beforehand whether a replica only follows its lake.
 //!
 //! # States and transitions
 //!
@@ -22,13 +23,14 @@
 //! | a mirror | the source has pruned its commit | reload |
 //! | a mirror | the source lacks its commit, or is another one | refuse |
 //! | a mirror | the call asks for a resync | resync |
-//! | a mirror | another process on this machine runs it | refuse |
+//! | a mirror | another process on this machine runs it, and it has no replicas | refuse |
 //! | a mirror that has lost metadata | | salvage |
 //!
 //! An existing mirror in a lake then gets tiers or leaves them, if its role has changed. `tests.rs`
 //! has a row for each outcome and each refusal.
 
 pub mod call;
+mod checks;
 mod create;
 mod discard;
 mod found;
@@ -45,6 +47,7 @@ mod request;
 mod resume;
 pub(crate) mod run;
 mod salvage;
+mod standby;
 mod succession;
 mod suitability;
 pub(crate) mod summary;

@@ -149,6 +149,7 @@ impl Predecessor {
         cached.number == owned.number
             && cached.declares_same(owned)
             && cached.version >= owned.version
+            && !owned.has_rows_in(&cached.gaps)
     }
 
     /// Returns the names of the histories and the views, which a successor creates too.

@@ -12,7 +12,7 @@ use maniac_sink::state::{self, StateRow};
 use maniac_sink::{Connection, Drift, MissingFiles, Operation, indexes, upsert};
 use maniac_views::Functions;
 
-use super::found::StoredState;
+use super::found::{StoredState, await_commit};
 use super::plan::Reopening;
 use super::summary::count_rows;
 use super::{reload, salvage, upgrade};
@@ -107,6 +107,9 @@ impl<'t> Takeover<'t> {
                 Err(Error::Expired(_)) => return Ok(None),
                 outcome => outcome?,
             }
+        }
+        if applier.replica.is_some() {
+            await_commit(applier.source(), applier.version())?;
         }
         upgrade::close_state_row(applier, self.stored)?;
         salvage::drop_derived_tables(applier, self.missing)?;

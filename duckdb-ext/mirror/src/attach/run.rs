@@ -1,8 +1,8 @@
-//! Takes an attach or a recovery through its three phases: read, plan and execute.
+//! Takes an attach, a recovery or a takeover through its three phases: read, plan and execute.
 
 use maniac_duckdb_host::sessions::Lease;
 use maniac_iceberg::prepare_lake;
-use maniac_model::error::Result;
+use maniac_model::error::{Error, Result};
 use maniac_sink::state::StoredOptions;
 use maniac_sink::{
     Connection, Continuity, Discontinuity, Locators, MaintenanceChange, Sink, new_owner,
@@ -10,16 +10,16 @@ use maniac_sink::{
 };
 use parking_lot::Mutex;
 
+use super::checks::{check_plan, make_plan};
 use super::create::Creation;
-use super::found::{Found, Stored};
+use super::found::{Found, SOURCE_TIMEOUT};
 use super::inspection::{Inspection, Occasion};
-use super::plan::{AttachPlan, Outcome, Reopening, TierChange, decide};
-use super::request::Request;
-use super::{
-    discard, given_mappings, named_tables, reload, resume, salvage, suitability, tier_conversion,
-};
+use super::plan::{Outcome, Reopening, TierChange};
+use super::summary::MirrorSummary;
+use super::{discard, given_mappings, reload, resume, standby, tier_conversion};
 use crate::applier::Applier;
 use crate::audit::Audit;
+use crate::definition::Definition;
 use crate::execute::load::LoadObserver;
 use crate::execute::stats::LoadedTable;
 use crate::lake::iceberg::IcebergExport;
@@ -30,6 +30,7 @@ use crate::privacy::wal::PrivateWal;
 use crate::privacy::{encryption, mask, permissions};
 use crate::role::Role;
 use crate::source_views::SourceViews;
+use crate::standby::follow::{Progress, apply_options, check_form, follow, stored_options};
 use crate::state::MirrorState;
 use crate::state::mapper::Mapper;
 use crate::tiers::lake_tier::LakeTier;
@@ -52,6 +53,15 @@ pub fn attach(
         database = mirror.target.catalog.as_str()
     )
     .entered();
+
+    if let Some(replica) = &mirror.replica
+        && mirror.target.is_lake()
+    {
+        if let Some(stored) = standby::decide(&session, mirror, &options)? {
+            return attach_standby(session, mirror, stored);
+        }
+        replica.seize(&session)?;
+    }
 
     let (mut continuity, mut found) = read_target(&session, mirror, &options)?;
     found.add_schemas(&session, mirror, &options)?;
@@ -76,6 +86,10 @@ pub fn attach(
     }
 
     let mut applier = open_applier(session, mirror, continuity, plan.options)?;
+    if let Some(lake) = applier.context().sink.as_lake_mut() {
+        let _lake = mirror.lake_lock.as_deref().map(Mutex::lock);
+        lake.reset()?;
+    }
     protect_copy(&mut applier, mirror, is_reopened)?;
     let executor = Executor {
         found: &found,
@@ -100,14 +114,86 @@ pub fn attach(
 
     let pipeline = Pipeline {
         iceberg: open_iceberg(&applier, mirror, wants_iceberg)?,
-        applier,
-        evolver: Default::default(),
         audit,
-        lake_tier: mirror.role.lake_tier_link().cloned().map(LakeTier::new),
-        lake_error: None,
-        overdue_work: None,
+        ..Pipeline::new(applier, &mirror.role)
     };
     Ok((pipeline, loaded))
+}
+
+/// Follows a lake that another replica writes.
+fn attach_standby(
+    session: Lease,
+    mirror: &Mirror,
+    options: StoredOptions,
+) -> Result<(Pipeline, Vec<LoadedTable>)> {
+    let lake = mirror.target.as_lake().expect("a standby is in a lake");
+    let continuity = Continuity::open(&session, lake, &mirror.source.identity())?;
+    let applier = open_applier(session, mirror, Some(continuity), options)?;
+    let mut pipeline = Pipeline::new(applier, &mirror.role);
+
+    let _lake = mirror.lake_lock.as_deref().map(Mutex::lock);
+    while follow(&mut pipeline, mirror)? == Progress::None {
+        // This replica's source is behind the writer's.
+        mirror.source.catch_up(SOURCE_TIMEOUT)?;
+    }
+    let summary = MirrorSummary::read(pipeline.applier.sink().session(), &mirror.target)?;
+    Ok((pipeline, summary.tables))
+}
+
+/// Makes a standby the writer, with the options and the definition that its lake has. The caller
+/// holds the lake's lock.
+pub(crate) fn take_over(pipeline: &mut Pipeline, mirror: &Mirror) -> Result<()> {
+    let applier = &mut pipeline.applier;
+    let connection @ Connection {
+        session, target, ..
+    } = applier.connection();
+    prepare_target(session, target)?;
+    let mut options = options_of_running(applier.options());
+    let inspect = |continuity: &mut Continuity| {
+        continuity.attach_again();
+        continuity.restart(session)?;
+        let occasion = Occasion::Recovery;
+        Inspection::run(session, target, Some(continuity), &options, occasion)
+    };
+    let inspection = connection.with_continuity(inspect).transpose()?;
+    // A new mirror would lack the mappings, and show the columns that they conceal.
+    let Some(inspection) = inspection.filter(Inspection::has_mirror) else {
+        return Err(Error::Gone(format!(
+            "{} has been dropped: detach the mirror, and attach it again",
+            target.display_name()
+        )));
+    };
+    if let Some(row) = &inspection.state {
+        let stored = stored_options(row, mirror, applier.options())?;
+        apply_options(mirror, &stored.all_options())?;
+        options = options_of_running(&stored);
+    }
+    let found = Found::in_target(session, mirror, &options, inspection)?;
+    check_form(mirror, found.has_tier_definition)?;
+    let plan = make_plan(&found, mirror, &options, Occasion::Recovery)?;
+    if let Some(link) = mirror.role.link()
+        && !found.missing.is_empty()
+    {
+        link.record_loss(true);
+    }
+
+    applier.reset()?;
+    *applier.options_mut() = plan.options;
+    let executor = Executor {
+        found: &found,
+        role: &mirror.role,
+        lake_lock: None,
+        progress: &|_, _| (),
+    };
+    let loaded = executor.run(applier, plan.outcome, options)?;
+    reload::refresh_all_views(applier)?;
+    pipeline.audit = Audit::begin(applier, &loaded)?;
+    pipeline.iceberg = open_iceberg(applier, mirror, None)?;
+    pipeline.evolver = Default::default();
+    pipeline.followed.definition = Definition::of_tiers(applier.sink().session(), &mirror.target)?;
+    let repairs = found.missing.len() + pipeline.audit.repairs.len();
+    mirror.update(|report| report.repaired += repairs as u64);
+    Ok(())
 }
 
 /// Resumes a running mirror from what its lake has now. Of its `former` state, only the definitions
@@ -244,51 +330,6 @@ fn options_of_running(options: &StoredOptions) -> MirrorOptions {
     }
 }
 
-fn make_plan<'f>(
-    found: &'f Found,
-    mirror: &Mirror,
-    options: &MirrorOptions,
-    occasion: Occasion,
-) -> Result<AttachPlan<'f>> {
-    let request = Request {
-        target: &mirror.target,
-        role: &mirror.role,
-        source: &mirror.source.identity(),
-        options,
-        occasion,
-    };
-    decide(found, request).map_err(|refusal| refusal.to_error(request.target, request.source))
-}
-
-/// Makes the checks of a plan that need DuckDB or the source's schema. They change nothing.
-fn check_plan(
-    session: &Lease,
-    mirror: &Mirror,
-    options: &MirrorOptions,
-    found: &Found,
-    plan: &AttachPlan<'_>,
-) -> Result<()> {
-    if matches!(found.stored, Stored::LostState) && options.selection.is_all() {
-        let _lake = mirror.lake_lock.as_deref().map(Mutex::lock);
-        salvage::check_lost_selection(session, mirror, &found.missing)?;
-    }
-    if let Some(succession) = &plan.succession {
-        if succession.needs_check {
-            suitability::check(session, mirror, options, succession.newest)?;
-        }
-        for schema in &succession.outdated {
-            discard::check(session, &*mirror.source, schema, succession.newest)?;
-        }
-    }
-    match mirror.role {
-        // The lake tier has checked the same options.
-        Role::HotTier(_) => Ok(()),
-        Role::Whole | Role::LakeTier(_) => {
-            named_tables::check_options(&*mirror.source, options, plan.former_selection)
-        }
-    }
-}
-
 fn open_applier(
     session: Lease,
     mirror: &Mirror,
@@ -310,7 +351,9 @@ fn open_applier(
     let _lake = mirror.lake_lock.as_deref().map(Mutex::lock);
     let low_lag = mirror.settings().wants_low_lag();
     let sink = Sink::open(connection, low_lag, mirror.role.link().cloned())?;
-    Ok(Applier::new(sink, options))
+    let mut applier = Applier::new(sink, options);
+    applier.replica.clone_from(&mirror.replica);
+    Ok(applier)
 }
 
 /// Keeps the mirror from becoming more open than its source. An existing one stays as it is.

@@ -32,6 +32,7 @@ pub struct Verified {
 /// Fails if the source or the mirror cannot be read, or a reload fails. Earlier reloads remain.
 pub fn verify(mirror: &Mirror) -> Result<Vec<Verified>> {
     let (sources, mut results) = mirror.with_applier(|applier| {
+        applier.check_not_standby()?;
         let state = applier.state();
         let version = applier.version();
         let stopped = |name: &Name| Verified {

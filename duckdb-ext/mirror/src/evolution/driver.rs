@@ -23,6 +23,7 @@ use crate::convert::expressions::{claim, form, name_taken};
 use crate::evolution::shadow::{Shadow, StepOutcome};
 use crate::execute::context::{Context, ViewPlans};
 use crate::execute::{error_views, schema};
+use crate::replica::ReplicaRole;
 use crate::state::evolution::{Evolution, Stage};
 use crate::{history, plan};
 
@@ -570,7 +571,9 @@ fn due_evolution(applier: &Applier) -> Option<&Evolution> {
                 .kept_until_ms()
                 .is_some_and(|until| until <= now_ms())
     };
-    applier.state().mapper.evolutions().iter().find(is_due)
+    // A standby adopts the result of the writer's evolution.
+    let due = applier.state().mapper.evolutions().iter().find(is_due)?;
+    (applier.role() == ReplicaRole::Writer).then_some(due)
 }
 
 /// Creates a shadow. With `reuses_old`, a kept old table resumes at the version of the swap.

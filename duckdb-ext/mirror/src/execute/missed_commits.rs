@@ -25,7 +25,7 @@ const PAST_ROWS: &str = "temp.main._maniac_past_rows";
 const MAX_PENDING_BYTES: usize = 64 << 20;
 
 /// Replays the commits up to `at` for the table at `index`, which has just been loaded.
-pub(super) fn record(cx: &mut Context, index: usize, at: Version) -> Result<()> {
+pub(crate) fn record(cx: &mut Context, index: usize, at: Version) -> Result<()> {
     let table = cx.state.tables[index].clone();
     let Some(history) = table.history() else {
         return Ok(());

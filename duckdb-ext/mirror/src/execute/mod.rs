@@ -14,7 +14,7 @@ pub(crate) mod error_views;
 mod histories;
 mod lake_load;
 pub(crate) mod load;
-mod missed_commits;
+pub(crate) mod missed_commits;
 mod run;
 pub(crate) mod schema;
 pub(crate) mod stats;

@@ -337,7 +337,7 @@ impl BatchReader {
             // A merged table is one that reads both native tables and the lake.
             let is_merged =
                 mirrored.is_some_and(|mirrored| tier.native_parts(&mirrored.name).is_some());
-            is_merged && is_large(extent) && rows > tier.link().rules.flush_rows
+            is_merged && is_large(extent) && rows > tier.link().rules().flush_rows
         });
         // An unknown table needs no changes: it is not mirrored, or this batch will load it.
         estimate.copied = mirrored.is_none() || is_copy_cheaper || exceeds_hot_tier;

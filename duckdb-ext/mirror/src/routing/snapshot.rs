@@ -43,6 +43,11 @@ impl MirrorSnapshot {
             let Some(lease) = weak.upgrade() else {
                 return;
             };
+            // The lake of a standby moves on by itself, so its version is not known.
+            if let Err(error) = pipeline.applier.check_not_standby() {
+                drop(sender.send(Err(error)));
+                return;
+            }
             let state = pipeline.applier.state();
             let snapshot = MirrorSnapshot {
                 session: lease.lock().take(),

@@ -16,9 +16,12 @@ const MAX_ATTEMPTS: u32 = 10;
 /// Runs a change of a mirror's definition, and then [`commit_definition`].
 ///
 /// # Errors
-/// Fails without running `change` if the mirror's lake cannot be read, or has another owner.
-/// Otherwise it fails as those two do.
+/// Fails without running `change` on a standby, and if the mirror's lake cannot be read or has
+/// another owner. Otherwise it fails as those two do.
 pub fn change_definition<T>(mirror: &Mirror, change: impl FnOnce() -> Result<T>) -> Result<T> {
+    let demotions = || (mirror.replica.as_ref()).map(|replica| replica.membership().demotions);
+    let demotions_before = demotions();
+    mirror.check_writer()?;
     if let Some((link, lake)) = mirror.tiers() {
         lake.with_applier(Applier::reread_state).map_err(|error| {
             let message = format!(
@@ -29,12 +32,23 @@ pub fn change_definition<T>(mirror: &Mirror, change: impl FnOnce() -> Result<T>)
         })?;
     }
     let value = change()?;
-    commit_definition(mirror)?;
+    let committed = commit_definition(mirror);
+    if let (Some(replica), Some(_)) = (&mirror.replica, mirror.tiers())
+        && demotions() != demotions_before
+    {
+        // The hot tier returns to the lake's definition, which may lack the change.
+        replica.membership().adopted = None;
+        return Err(Error::Fenced(format!(
+            "another replica has taken over the mirror {} during the call: repeat it on the writer",
+            mirror.name
+        )));
+    }
+    committed?;
     Ok(value)
 }
 
 /// Waits until the lake of a tiered mirror has stored the hot tier's definition. Any other mirror
-/// has stored each change already.
+/// has stored each change already, and a standby has none to store.
 ///
 /// # Errors
 /// Fails if the lake cannot be written, or if a tier cannot reach the other's schema. The change
@@ -45,7 +59,7 @@ pub fn commit_definition(mirror: &Mirror) -> Result<()> {
     };
     let store = || {
         for attempt in 0..MAX_ATTEMPTS {
-            if !link.has_unstored_definition() {
+            if !link.has_unstored_definition() || !mirror.is_writer() {
                 return Ok(());
             }
             // The lake has deferred the change, which a migration between the tiers' versions

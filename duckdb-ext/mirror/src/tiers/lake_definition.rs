@@ -84,7 +84,7 @@ fn is_for_same_schema(cx: &Context, definition: &Definition) -> bool {
 
 /// Returns true if the lake's tables are mapped as the definition says. Only the hot tier records
 /// histories, so the lake may need no lineage.
-fn is_followed_by_tables(cx: &Context, definition: &Definition) -> bool {
+pub(crate) fn is_followed_by_tables(cx: &Context, definition: &Definition) -> bool {
     let mappings = definition.mappings.without_histories();
     *cx.state.mapper.mappings() == mappings
         && *cx.state.mapper.lineage() == lineage_of_tables(cx, definition)

@@ -48,12 +48,22 @@ impl LakeTier {
         trigger: InventoryTrigger,
     ) -> Result<()> {
         applier.reconcile()?;
+        let snapshot = snapshot_at_version(applier.connection(), applier.version())?;
+        self.publish_snapshot(applier, snapshot, trigger)
+    }
+
+    /// Like [`LakeTier::publish_inventory`], for the snapshot that the applier's state describes.
+    pub(crate) fn publish_snapshot(
+        &mut self,
+        applier: &Applier,
+        snapshot: i64,
+        trigger: InventoryTrigger,
+    ) -> Result<()> {
         let connection = applier.connection();
         let Connection {
             session, target, ..
         } = connection;
         let link = &self.link;
-        let snapshot = snapshot_at_version(connection, applier.version())?;
         // `written` has the bytes of the files since `next_file`, by table.
         let CatalogFiles {
             mut files,
@@ -63,7 +73,7 @@ impl LakeTier {
             session,
             target,
             &applier.state().tables,
-            &link.rules.age_column,
+            &link.rules().age_column,
             self.next_file,
         )?;
         self.next_file = next_id;
@@ -113,13 +123,22 @@ impl LakeTier {
         decided
     }
 
+    fn is_published(&self, applier: &Applier) -> bool {
+        let inventory = self.link.inventory();
+        inventory.is_some_and(|inventory| inventory.version == applier.version())
+    }
+
+    /// After a flush, publishes an inventory.
+    pub(crate) fn publish_flush(&mut self, applier: &mut Applier) -> Result<()> {
+        if self.is_published(applier) {
+            return Ok(());
+        }
+        self.publish_inventory(applier, InventoryTrigger::Flush)
+    }
+
     /// After a flush or a change of the definition, stores that and publishes an inventory.
     pub(crate) fn sync(&mut self, applier: &mut Applier) -> Result<()> {
-        let is_published = self
-            .link
-            .inventory()
-            .is_some_and(|inventory| inventory.version == applier.version());
-        if is_published && !self.link.has_unstored_definition() {
+        if self.is_published(applier) && !self.link.has_unstored_definition() {
             return Ok(());
         }
         // Publish the inventory even after a failure, and return the first error.

@@ -54,7 +54,8 @@ impl TierPlanner {
         if let Some(tracker) = &link.tracker {
             let mut tracker = tracker.lock();
             let slices = |lake: &LakeTable| {
-                TieringKey::of(&link.rules, &lake.table).map(|tiering_key| lake.slices(tiering_key))
+                TieringKey::of(&link.rules(), &lake.table)
+                    .map(|tiering_key| lake.slices(tiering_key))
             };
             tracker.set_tables(
                 tables
@@ -87,7 +88,7 @@ impl TierPlanner {
         link: &TierLink,
         lake: &LakeTable,
     ) -> Result<Ranges> {
-        let rules = &link.rules;
+        let rules = &link.rules();
         let name = &lake.table.name;
         let now = now_ms();
         // Rows from after this time are young.

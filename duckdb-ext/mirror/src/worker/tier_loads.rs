@@ -37,7 +37,10 @@ pub(crate) fn await_lake(hot: &Mirror, lake: &Mirror, version: Version) -> Resul
     const CHECK_INTERVAL: Duration = Duration::from_secs(5);
     while let Err(error) = lake.wait(version, CHECK_INTERVAL) {
         // `Busy` means that the wait has timed out, which is harmless unless a statement hangs.
-        let is_working = error.kind() == Kind::Busy && lake.stall().is_none();
+        let replica = lake.replica.as_ref();
+        let is_working = error.kind() == Kind::Busy
+            && lake.stall().is_none()
+            && replica.is_none_or(|replica| !replica.membership().has_paused_writer());
         if !is_working || hot.desired_state() == DesiredState::Stopped {
             return Err(error);
         }

@@ -254,7 +254,8 @@ impl MaintenanceRun<'_> {
                 return Ok(());
             };
 
-            let rules = run.link.map(|link| &link.rules);
+            let rules = run.link.map(TierLink::rules);
+            let rules = rules.as_deref();
             let compacted = describe_table(name, table, rules, sizes.of(name));
             for compaction in plan_compactions(step, rules, table, files, compacted.file_bytes) {
                 if !run.request.dry_run {
@@ -280,7 +281,8 @@ impl MaintenanceRun<'_> {
     fn move_old(&mut self) -> Result<()> {
         // Only a tiered mirror has cold storage.
         let Some(link) = self.link else { return Ok(()) };
-        let Some((directory, age)) = &link.rules.cold else {
+        let rules = link.rules();
+        let Some((directory, age)) = &rules.cold else {
             return Ok(());
         };
         let cutoff_ms = now_ms() - age.as_millis() as i64;
@@ -314,8 +316,9 @@ impl MaintenanceRun<'_> {
         let Connection {
             session, target, ..
         } = &self.lake.connection;
-        let age_column = match self.link {
-            Some(link) => &link.rules.age_column,
+        let rules = self.link.map(TierLink::rules);
+        let age_column = match &rules {
+            Some(rules) => &rules.age_column,
             None => &Pairs::default(),
         };
         current_files(session, target, self.tables, age_column)
@@ -325,7 +328,7 @@ impl MaintenanceRun<'_> {
     fn expire(&mut self) -> Result<()> {
         let in_use = self
             .link
-            .map(TierLink::snapshots_in_use)
+            .map(TierLink::snapshots_to_keep)
             .unwrap_or_default();
         // The lake's own option can only lengthen the mirror's retention.
         let retention_of_lake = settings::interval(&self.lake.connection, "expire_older_than")?;

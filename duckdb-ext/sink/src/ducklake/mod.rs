@@ -53,4 +53,4 @@ pub use file_pins::FilePins;
 pub use files::CatalogFiles;
 pub use metadata::AUTHOR;
 pub use sink::DuckLakeSink;
-pub use snapshots::snapshot_at_version;
+pub use snapshots::{has_new_metadata, newest_own_snapshot, snapshot_at_version};

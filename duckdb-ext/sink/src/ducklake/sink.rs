@@ -65,9 +65,10 @@ pub struct DuckLakeSink {
 }
 
 impl DuckLakeSink {
-    /// Opens the sink. With a `link` it is a lake tier.
+    /// Opens the sink, which must be [reset](DuckLakeSink::reset) before it writes. With a `link`
+    /// it is a lake tier.
     pub(crate) fn new(connection: Connection, link: Option<Arc<TierLink>>) -> Result<DuckLakeSink> {
-        let mut sink = DuckLakeSink {
+        Ok(DuckLakeSink {
             _process_lock: process_lock::acquire(&connection)?,
             lake: LakeConnection::new(connection),
             maintenance: MaintenanceState::new(link),
@@ -79,9 +80,7 @@ impl DuckLakeSink {
             losing_partitions: Vec::new(),
             postponed_deletions: Vec::new(),
             has_deleted: false,
-        };
-        sink.reset()?;
-        Ok(sink)
+        })
     }
 
     fn is_tiered(&self) -> bool {
@@ -566,7 +565,7 @@ impl SinkOperations for DuckLakeSink {
 
     fn fill(&mut self, table: &MirrorTable, statement: &Sql) -> Result<u64> {
         let order = match &self.maintenance.link {
-            Some(link) => order_of_load(&link.rules, table),
+            Some(link) => order_of_load(&link.rules(), table),
             None => Sql::default(),
         };
         // The load may take minutes without being reported as stuck.

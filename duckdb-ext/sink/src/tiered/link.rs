@@ -22,8 +22,7 @@ const MAX_UNFLUSHED_BATCHES: usize = 10_000;
 ///
 /// The methods hold an internal lock only briefly, and take no other lock while they hold it.
 pub struct TierLink {
-    /// The user's tiering options.
-    pub rules: TierRules,
+    rules: Mutex<Arc<TierRules>>,
     /// The location of the lake tier.
     pub lake: Target,
     /// The location of the hot tier.
@@ -46,6 +45,8 @@ struct Exchange {
     earlier: Vec<Weak<LakeInventory>>,
     /// The lake snapshots that the hot tier's views read.
     pinned: BTreeSet<i64>,
+    /// The lake snapshots that the hot tiers of other replicas read.
+    pinned_elsewhere: BTreeSet<i64>,
     /// The batches that the lake lacks, oldest first.
     unflushed: VecDeque<UnflushedBatch>,
     unflushed_rows: u64,
@@ -77,12 +78,23 @@ impl TierLink {
     pub fn new(rules: TierRules, lake: Target, hot: Target) -> TierLink {
         let tracker = rules.temperature.map(AccessTracker::new).map(Mutex::new);
         TierLink {
-            rules,
+            rules: Mutex::new(Arc::new(rules)),
             lake,
             hot,
             tracker,
             exchange: Mutex::default(),
         }
+    }
+
+    /// Returns the user's tiering options.
+    pub fn rules(&self) -> Arc<TierRules> {
+        self.rules.lock().clone()
+    }
+
+    /// Replaces the tiering options with those that another replica has stored. The temperature
+    /// policy stays, because it concerns only the queries of this process.
+    pub fn set_rules(&self, rules: TierRules) {
+        *self.rules.lock() = Arc::new(rules);
     }
 
     /// Returns the most recently published inventory.
@@ -140,8 +152,20 @@ impl TierLink {
         self.exchange.lock().pinned = snapshots;
     }
 
-    /// Returns the snapshots that must not expire, because views read them or soon may.
-    pub(crate) fn snapshots_in_use(&self) -> BTreeSet<i64> {
+    /// Records the snapshots that the hot tiers of other replicas read.
+    pub fn pin_for_others(&self, snapshots: BTreeSet<i64>) {
+        self.exchange.lock().pinned_elsewhere = snapshots;
+    }
+
+    /// Returns the snapshots that maintenance must not expire, because some replica uses them.
+    pub(crate) fn snapshots_to_keep(&self) -> BTreeSet<i64> {
+        let mut snapshots = self.snapshots_in_use();
+        snapshots.extend(&self.exchange.lock().pinned_elsewhere);
+        snapshots
+    }
+
+    /// Returns the snapshots that the views of this process read, or soon may.
+    pub fn snapshots_in_use(&self) -> BTreeSet<i64> {
         let exchange = self.exchange.lock();
         let inventories = exchange
             .earlier
@@ -157,6 +181,7 @@ impl TierLink {
     /// Records a batch of the hot tier. Returns true if enough rows have changed to request a
     /// flush.
     pub fn record_batch(&self, version: Version, rows: u64) -> bool {
+        let flush_rows = self.rules().flush_rows;
         let exchange = &mut *self.exchange.lock();
         // The lake reads the store independently, and may already have this batch.
         let is_flushed = exchange
@@ -183,7 +208,7 @@ impl TierLink {
 
         exchange.unflushed_rows += rows;
         exchange.unrequested_rows += rows;
-        let is_due = exchange.unrequested_rows >= self.rules.flush_rows;
+        let is_due = exchange.unrequested_rows >= flush_rows;
         if is_due {
             exchange.unrequested_rows = 0;
         }
@@ -203,7 +228,7 @@ impl TierLink {
     pub fn until_flush(&self) -> Duration {
         let (_, oldest_applied_at) = self.unflushed();
         let waited = oldest_applied_at.map_or(Duration::ZERO, |since| since.elapsed());
-        self.rules.flush_interval.saturating_sub(waited)
+        self.rules().flush_interval.saturating_sub(waited)
     }
 
     /// Records that a transaction of the hot tier has changed its definition, or may have.

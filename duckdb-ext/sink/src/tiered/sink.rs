@@ -202,7 +202,7 @@ impl TieredSink {
         // If the rules give no tiering key any more, a table that reads the lake keeps its present
         // one.
         let tiering_key =
-            TieringKey::of(&self.link.rules, table).or_else(|| reading?.tiering_key())?;
+            TieringKey::of(&self.link.rules(), table).or_else(|| reading?.tiering_key())?;
         let keeps_key = reading.is_none_or(|merged| merged.tiering_key() == Some(tiering_key));
         let can_read_lake =
             keeps_key && table.history().is_none() && !self.native.is_shared(&table.name);
@@ -348,7 +348,7 @@ impl TieredSink {
         }
 
         if let Some(tracker) = &self.link.tracker
-            && let Some(tiering_key) = TieringKey::of(&self.link.rules, table)
+            && let Some(tiering_key) = TieringKey::of(&self.link.rules(), table)
         {
             let positions = changes.filter_map(|change| tiering_key.position_of(table, change));
             // The `true` counts these accesses as changes, as opposed to reads.
@@ -711,7 +711,7 @@ impl TieredSink {
         // A table with a history table would read the lake in every batch, and one without a
         // tiering key has no ranges.
         let stays_hot =
-            table.history().is_some() || TieringKey::of(&self.link.rules, table).is_none();
+            table.history().is_some() || TieringKey::of(&self.link.rules(), table).is_none();
         if stays_hot || self.load_source == LoadSource::Store {
             return Ok(None);
         }
@@ -719,7 +719,7 @@ impl TieredSink {
         let flushed = inventory.as_ref().map(|inventory| inventory.version);
         // The native tables take this many rows between two flushes anyway, so a small table is not
         // worth waiting for the lake.
-        if source.estimate_rows(at, &table.source)? <= self.link.rules.flush_rows {
+        if source.estimate_rows(at, &table.source)? <= self.link.rules().flush_rows {
             return Ok(inventory.filter(|inventory| inventory.version == at));
         }
         // Even a lake that has the version may not have applied the tiering rules to a new table,

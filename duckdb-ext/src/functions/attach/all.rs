@@ -8,6 +8,7 @@ use std::sync::{Arc, LazyLock, Weak};
 use maniac_base::Kind;
 use maniac_duckdb_host::{Args, CatalogCache, Function, Parameter, Rows};
 use maniac_mirror::call::{Call, ConfigFile, ResolvedCall, resume_options};
+use maniac_mirror::replica::Patience;
 use maniac_mirror::stored::{find_mirrors, mark_moved_sets};
 use maniac_mirror::tenants::{AttachMode, CombinedViews, Scan, TenantHost, TenantSet};
 use maniac_mirror::{Mirror, WorkerPool, overdue};
@@ -20,6 +21,7 @@ use parking_lot::Mutex;
 
 use super::call::{self, with_wait_advice};
 use super::config_file;
+use super::set_lease::SetLease;
 use super::shared_resources::SharedResources;
 use super::start::{self, Tenancy};
 use super::stored_set::{self, ExistingSet, KnownSets};
@@ -47,13 +49,14 @@ fn attach_all(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         ));
     }
     let wait = call::wait_of(&call);
+    let patience = call::patience_of(&call);
     let local_call = LocalCall::of("maniac_attach_all", &call.first, args);
     let plan = SetPlan::of_call(instance, call, local_call)?;
     instance.shutdown.guard_files()?;
     let attaching = instance.lock_for_attach(&plan.target.schema);
     let set = match instance.tenant_set(&plan.target.schema) {
         Some(running) => attach_again(running, &plan.definition)?,
-        None => start_set(instance, plan)?,
+        None => start_set(instance, plan, patience)?,
     };
     drop(attaching);
 
@@ -229,7 +232,11 @@ fn attach_again(set: Arc<TenantSet>, requested: &TenantDefinition) -> Result<Arc
     Ok(set)
 }
 
-fn start_set(instance: &Arc<Instance>, plan: SetPlan) -> Result<Arc<TenantSet>> {
+fn start_set(
+    instance: &Arc<Instance>,
+    plan: SetPlan,
+    patience: Patience,
+) -> Result<Arc<TenantSet>> {
     let SetPlan {
         definition,
         options,
@@ -239,6 +246,7 @@ fn start_set(instance: &Arc<Instance>, plan: SetPlan) -> Result<Arc<TenantSet>> 
     } = plan;
     instance.check_name_is_free(&target.schema)?;
     let session = instance.sessions.lease()?;
+    let lease = SetLease::take(instance, &session, &target, patience)?;
     stored_set::write(&session, &target, &definition)?;
     instance.directory.add(&target);
     // After a move, mark the old schemas, so that no later process resumes them.
@@ -279,6 +287,7 @@ fn start_set(instance: &Arc<Instance>, plan: SetPlan) -> Result<Arc<TenantSet>> 
         tenant_config: options.with_absolute_paths()?.tenants.tenant_config,
         given_config,
         resources,
+        lease,
         attaching: Mutex::default(),
         is_closed: AtomicBool::new(false),
     };
@@ -305,6 +314,7 @@ struct InstanceHost {
     tenant_config: Option<String>,
     given_config: Option<String>,
     resources: SharedResources,
+    lease: SetLease,
     /// The name of the mirror that is being attached.
     attaching: Mutex<Option<String>>,
     is_closed: AtomicBool,
@@ -454,5 +464,6 @@ impl TenantHost for InstanceHost {
             mirror.request_stop();
         }
         self.resources.workers.close();
+        self.lease.release();
     }
 }

@@ -2,6 +2,7 @@
 
 use maniac_duckdb_host::{Args, Kind, Parameter};
 use maniac_mirror::call::Call;
+use maniac_mirror::replica::Patience;
 use maniac_model::config::{self, Arguments, OptionKind, Scope};
 use maniac_model::error::{Error, Result};
 
@@ -78,4 +79,12 @@ pub(crate) fn wait_of(call: &Call) -> Option<WaitOptions> {
         timeout: given.timeout.map_or(DEFAULT_TIMEOUT, |interval| interval.0),
         allows_stale: call.allows_stale(),
     })
+}
+
+/// Returns how soon a call takes the lake from a writer that is silent.
+pub(crate) fn patience_of(call: &Call) -> Patience {
+    match wait_of(call) {
+        Some(_) => Patience::Awaited,
+        None => Patience::Standby,
+    }
 }

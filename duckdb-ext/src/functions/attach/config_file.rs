@@ -65,9 +65,13 @@ pub(crate) fn make_views(
 ) -> Result<()> {
     let existing_views = mirror.report().materialized_views;
     for (name, config @ ViewConfig { query, .. }) in &file.config.views.0 {
-        let has_stopped = existing_views
-            .iter()
-            .any(|view| view.name == *name && view.sql == *query && !view.is_live);
+        let mut views = existing_views.iter();
+        let unchanged = views.find(|view| view.name == *name && view.sql == *query);
+        if unchanged.is_some() && !mirror.is_writer() {
+            continue;
+        }
+        mirror.check_writer()?;
+        let has_stopped = unchanged.is_some_and(|view| !view.is_live);
         match make_view(instance, mirror, name, config) {
             Err(Error::Input(_)) if has_stopped => {}
             Err(Error::Input(message)) => {

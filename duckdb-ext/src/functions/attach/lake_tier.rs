@@ -54,6 +54,7 @@ impl LakeTier {
             attachment: options.attachment.clone(),
             selection: options.selection.clone(),
             mappings: options.mappings.clone(),
+            views: options.views.clone(),
             over: None,
             ..*options
         };
@@ -67,9 +68,15 @@ impl LakeTier {
             source.tables(pipeline.applier.version()).ok() != Some(source.tables(source.head()?)?);
         if !is_outdated {
             let names = Vec::from_iter(tables.iter().map(|loaded| &loaded.table));
-            check_table_names(&link.rules, &names)?;
+            check_table_names(&link.rules(), &names)?;
         }
 
+        // The hot tier of a standby takes its mappings from the lake.
+        if !self.mirror.is_writer() {
+            options.mappings = None;
+            let stored = &pipeline.applier.options().attachment.options;
+            (options.attachment.options.mirror.admit).clone_from(&stored.mirror.admit);
+        }
         options.selection = pipeline.applier.options().selection.clone();
         options.on_mismatch = Some(pipeline.applier.options().on_mismatch);
 

@@ -9,6 +9,7 @@ mod config_file;
 mod host;
 mod lake_tier;
 mod limits;
+mod set_lease;
 mod shared_resources;
 mod start;
 mod stored_set;
@@ -80,6 +81,9 @@ fn attach(instance: &Arc<Instance>, args: &Args, call: Call) -> Result<Rows> {
     let is_started = attached.loaded.is_some();
     let _progress = wait.and_then(|_| ProgressLine::of(mirror));
     let caught_up = catch_up(instance, mirror, attached.loaded, wait);
+    if let Some(replica) = &mirror.replica {
+        replica.end_wait();
+    }
     if is_started && caught_up.is_ok() {
         overdue::publish(mirror);
     }

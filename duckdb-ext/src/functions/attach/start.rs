@@ -7,7 +7,8 @@ use maniac_base::Version;
 use maniac_duckdb_host::CatalogCache;
 use maniac_duckdb_host::sessions::Lease;
 use maniac_follow::{FileCapture, default_store, is_plain_file};
-use maniac_mirror::call::{ResolvedCall, check_matches, fork_of};
+use maniac_mirror::call::{ConfigFile, ResolvedCall, check_matches, fork_of};
+use maniac_mirror::replica::Replica;
 use maniac_mirror::tiers::commit_definition;
 use maniac_mirror::{BatchOptions, CopyProgress, LoadedTable, Mirror, RouteServer, RunState};
 use maniac_model::error::{Error, Result};
@@ -16,7 +17,7 @@ use maniac_sink::Target;
 
 use super::lake_tier::{self, LakeTier};
 use super::shared_resources::SharedResources;
-use super::{config_file, limits};
+use super::{call, config_file, limits};
 use crate::functions::progress::ProgressLine;
 use crate::functions::time_zone::LocalCall;
 use crate::functions::{access, loaded_tables};
@@ -98,7 +99,7 @@ pub(crate) fn attach(
         });
     }
 
-    let mirror = new_mirror(instance, &resolved, source, &opener)?;
+    let mirror = new_mirror(instance, &resolved, source, &opener, tenancy)?;
     let loaded = load_and_start(instance, session, &mirror, &resolved, tenancy)?;
     Ok(Attached {
         mirror,
@@ -178,11 +179,20 @@ fn new_mirror(
     resolved: &ResolvedCall,
     source: Arc<dyn Source>,
     opener: &SourceOpener<'_>,
+    tenancy: Option<Tenancy<'_>>,
 ) -> Result<Arc<Mirror>> {
+    let lake = (resolved.link.as_ref()).map_or(&resolved.target, |link| &link.lake);
+    // A set of tenants has one lease for all of them.
+    let replica = match tenancy {
+        Some(_) => None,
+        None => Replica::of(lake, &instance.sessions),
+    };
     let new = |target: &Target, settings, source| {
         let lake_lock = target.lock(&instance.sessions);
         let attachment = resolved.attachment.clone();
-        Mirror::new(attachment, target.clone(), settings, source, lake_lock)
+        let mut mirror = Mirror::new(attachment, target.clone(), settings, source, lake_lock);
+        mirror.replica.clone_from(&replica);
+        mirror
     };
     let mut mirror = new(
         &resolved.target,
@@ -224,6 +234,8 @@ fn load_and_start(
         is_kept: false,
     };
 
+    maniac_mirror::join(&session, mirror, call::patience_of(&resolved.call))?;
+
     // Load the tables, the lake tier first.
     let mut options = resolved.mirror_options();
     if let Some(base) = resolved.options.mirror.base_mirror.clone() {
@@ -251,6 +263,8 @@ fn load_and_start(
     }
     let (pipeline, tables) =
         maniac_mirror::attach(session, mirror, options, &progress).map_err(locate)?;
+    // A standby may take over as soon as its worker runs, and must then keep the lake's definition.
+    let config = resolved.call.config.as_ref().filter(|_| mirror.is_writer());
     drop(progress_line);
     let version = pipeline.applier.version();
     mirror.update(|report| {
@@ -266,10 +280,13 @@ fn load_and_start(
     }
     reservation.is_kept = true;
     // The companions are the lake tier, the configured views and the server for routed queries.
-    if let Err(error) = start_companions(instance, mirror, resolved, lake_tier, version) {
+    if let Err(error) = start_companions(instance, mirror, resolved, config, lake_tier, version) {
         mirror.stop();
         instance.remove(mirror);
         return Err(error);
+    }
+    if let Some(replica) = &mirror.replica {
+        replica.end_start();
     }
     Ok(Loaded { tables, version })
 }
@@ -279,6 +296,7 @@ fn start_companions(
     instance: &Arc<Instance>,
     mirror: &Arc<Mirror>,
     resolved: &ResolvedCall,
+    config: Option<&ConfigFile>,
     lake_tier: Option<LakeTier>,
     version: Version,
 ) -> Result<()> {
@@ -286,7 +304,7 @@ fn start_companions(
         lake_tier.start(instance)?;
         commit_definition(mirror)?;
     }
-    if let Some(file) = &resolved.call.config {
+    if let Some(file) = config {
         config_file::catch_up(file, mirror, version)?;
         config_file::make_views(file, instance, mirror)?;
     }
@@ -306,6 +324,9 @@ struct NameReservation<'a> {
 impl Drop for NameReservation<'_> {
     fn drop(&mut self) {
         if !self.is_kept {
+            if let Some(replica) = &self.mirror.replica {
+                replica.leave();
+            }
             self.instance.remove(self.mirror);
             self.mirror.mark_detached();
         }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::catalog::{self, StoredView};
 use super::renames::Renames;
-use super::view::{NO_TABLE, is_shadow_or_old};
+use super::view::{NO_TABLE, View, ViewRequest, is_shadow_or_old};
 use maniac_duckdb_host::Session;
 use maniac_model::error::Result;
 use maniac_model::sql::Name;
@@ -48,6 +48,12 @@ impl ViewDefinitions {
         self.views
             .iter()
             .map(|view| (view.name.as_str(), view.sql.as_str()))
+    }
+
+    /// Returns true if a view has this definition.
+    pub fn contains(&self, request: &ViewRequest<'_>) -> bool {
+        let mut views = self.views.iter().cloned().map(View::from_stored);
+        views.any(|view| view.request() == *request)
     }
 
     /// Returns true if there is no view.

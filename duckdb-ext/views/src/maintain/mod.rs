@@ -1,6 +1,7 @@
 //! Tracks the state of a mirror's views, and runs their statements in its transactions.
 
-pub(crate) mod backfill;
+pub(crate) mod adoption;
+mod backfill;
 mod bloat;
 pub(crate) mod catalog;
 mod cost_model;
@@ -10,7 +11,6 @@ pub(crate) mod explain;
 mod freshness;
 pub(crate) mod histories;
 pub(crate) mod index;
-mod lake_tier;
 pub(crate) mod materialized_views;
 mod propagation;
 pub(crate) mod refresh;

@@ -19,6 +19,10 @@ pub struct MirrorRow {
     pub branch: Option<String>,
     /// The database and schema that hold the mirror's tables.
     pub target: Option<String>,
+    /// `writer` or `standby`, if the mirror can have several replicas.
+    pub role: Option<String>,
+    /// The process and the host of the replica that writes the lake, while there is one.
+    pub writer: Option<String>,
     /// What the mirror is doing.
     pub state: ReportedState,
     /// The source's newest version, unless it cannot be read.
@@ -175,6 +179,8 @@ pub struct StatusReply {
     pub mirrors: Vec<MirrorRow>,
     /// True if one of them has failed because DuckDB is out of memory.
     pub lacks_memory: bool,
+    /// True if the storage of a lake refuses the process's credentials, which may have expired.
+    pub lacks_credentials: bool,
     /// The sizes of the tiers of their lakes.
     pub tiers: Vec<TierRow>,
 }

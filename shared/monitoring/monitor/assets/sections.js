@@ -45,6 +45,7 @@ export function mirrors({ mirrors, mirror_count, sample_interval_ms, stores }) {
       mirror.target != null && note(`branch ${mirror.branch} → ${mirror.target}`),
       lagChart([...mirror.lag_history, mirror.lag_ms], sample_interval_ms),
       facts({
+        Role: mirror.role,
         Lag: duration(mirror.lag_ms),
         Pending: count(mirror.lag_transactions),
         "Commits/s": count(mirror.transactions_per_second),

@@ -243,6 +243,7 @@ fn mirror_summary(row: &MirrorRow, lag_history: &[u32]) -> Value {
         "mirror": row.mirror,
         "branch": row.branch,
         "target": row.target,
+        "role": row.role,
         "state": row.state,
         "applied_version": row.applied_version,
         "lag_transactions": row.lag_transactions,

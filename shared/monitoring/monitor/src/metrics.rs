@@ -53,6 +53,11 @@ const MIRROR: &[Definition<MirrorRow>] = &[
         value: |row| flag(row.state == ReportedState::Paused),
     },
     Definition {
+        name: "maniac_mirror_writer",
+        description: "1 if this replica writes the mirror's lake, and 0 if it is a standby.",
+        value: |row| flag(row.role.as_ref()? == "writer"),
+    },
+    Definition {
         name: "maniac_mirror_starved",
         description: "1 if another writer of the lake keeps the mirror from committing.",
         value: |row| flag(row.starvation.is_some()),

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use maniac_base::{BranchId, PageSource, Version};
-use maniac_log::{Durability, EntryCopy, TruncationCount};
+use maniac_log::{Durability, EntryCopy, EntryKind, TruncationCount};
 use smallvec::SmallVec;
 
 use crate::archive::{ArchiveReader, Reach};
@@ -101,6 +101,26 @@ impl Store {
         after: Version,
     ) -> Result<Entries, StoreError> {
         Entries::new(self, branch, after)
+    }
+
+    /// Returns true if the entries after `after`, up to `last`, are known to concern only Raft.
+    ///
+    /// # Errors
+    /// `Log` if the log cannot be read.
+    pub fn has_only_raft_entries(&self, after: Version, last: Version) -> Result<bool, StoreError> {
+        let epoch = self.epochs().current();
+        for version in after.0 + 1..=last.0 {
+            let index = epoch.index.read();
+            let Some(meta) = index.entry(Version(version)) else {
+                return Ok(false);
+            };
+            let segment = epoch.log_reader.segment(meta.segment);
+            let kind = segment.entry(meta.offset)?.header.kind;
+            if !matches!(kind, Some(EntryKind::Blank | EntryKind::Membership)) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Returns the write lock of a branch, without acquiring it.

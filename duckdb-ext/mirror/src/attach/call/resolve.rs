@@ -22,6 +22,9 @@ use super::host::Host;
 use crate::mirror::Mirror;
 use crate::options::MirrorOptions;
 
+/// `maniac serve` sets this variable in a process that replaces one whose attach has succeeded.
+const RESTART_VARIABLE: &str = "MANIAC_SERVED_RESTART";
+
 /// Everything that is needed to start a mirror.
 pub struct ResolvedCall {
     /// The call as it was given.
@@ -146,8 +149,10 @@ impl ResolvedCall {
             },
             iceberg: maintenance.iceberg,
             mappings: config.map(|file| file.config.tables.clone()),
+            views: (config.map(|file| file.config.views.clone())).unwrap_or_default(),
             over: None,
             resync: self.call.is_resync(),
+            is_restart: std::env::var_os(RESTART_VARIABLE).is_some(),
         }
     }
 }

@@ -215,7 +215,8 @@ pub fn disconnect(store: &Arc<Store>) -> Result<(), RemoteError> {
     Ok(store.upload_state().set_remote(None, None)?)
 }
 
-/// Waits until `version` is durable in the bucket, and returns the newest version that is.
+/// Waits until `version` is durable in the bucket, and returns the newest version that is. After
+/// `timeout`, a bucket that lacks only Raft's own entries is enough.
 ///
 /// # Errors
 /// `NotUploaded` after `timeout`; the upload continues. `Refused` if uploads have stopped, or the
@@ -268,6 +269,10 @@ pub fn wait(
             return Err(RemoteError::Refused { reason });
         }
         if start.elapsed() >= timeout {
+            // A leader without a majority cannot upload, but its election has added no commit.
+            if store.has_only_raft_entries(progress.version, version)? {
+                return Ok(progress.version);
+            }
             let cause = match progress.error {
                 Some(error) => format!(". The last error was: {error}"),
                 None => String::new(),

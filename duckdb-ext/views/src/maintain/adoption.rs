@@ -1,7 +1,7 @@
-//! The partitioned views of a tiered mirror, which its lake tier maintains as tables of the lake.
+//! Gives a schema the views that another one has defined.
 //!
-//! Each tier has its own set of views. The hot tier has the definitions, and the lake tier adopts
-//! those with partition keys.
+//! Each tier has its own set of views. The writer's hot tier has the definitions. Its lake tier
+//! adopts those with partition keys, and the hot tier of a standby adopts all.
 
 use std::sync::Arc;
 
@@ -47,27 +47,51 @@ impl ViewDefinitions {
     /// # Errors
     /// Fails if a statement fails.
     pub fn adopt_in(&self, lake: &mut MaterializedViews, sink: &mut Sink) -> Result<()> {
-        let mut partitioned = self.partitioned();
+        let keeps = |view: &View| self.keeps_unpartitioned(view);
+        self.install(self.partitioned(), keeps, lake, sink)
+    }
+
+    /// Replaces `views` with these, in the current transaction. A view whose definition is
+    /// unchanged keeps its rows, and the others are still to be computed.
+    ///
+    /// # Errors
+    /// Fails if a statement fails.
+    pub fn replace(&self, views: &mut MaterializedViews, sink: &mut Sink) -> Result<()> {
+        let wanted = self.views.iter().cloned().map(View::from_stored);
+        self.install(wanted.collect(), |_| false, views, sink)
+    }
+
+    /// Replaces `views` with the `wanted` ones of these definitions, and with those that `keeps`
+    /// accepts.
+    fn install(
+        &self,
+        mut wanted: Vec<View>,
+        keeps: impl Fn(&View) -> bool,
+        views: &mut MaterializedViews,
+        sink: &mut Sink,
+    ) -> Result<()> {
+        let had_views = !views.list.is_empty();
         // Keep the views whose definition is unchanged.
-        for mut existing in std::mem::take(&mut lake.list) {
-            match partitioned
-                .iter_mut()
-                .find(|view| view.is_named(&existing.name))
-            {
+        for mut existing in std::mem::take(&mut views.list) {
+            match wanted.iter_mut().find(|view| view.is_named(&existing.name)) {
                 Some(view) if view.request() == existing.request() => *view = existing,
-                None if self.keeps_unpartitioned(&existing) => lake.list.push(existing),
+                None if keeps(&existing) => views.list.push(existing),
                 _ => existing.drop(sink)?,
             }
         }
-        // The list is in dependency order, and a partitioned view reads no unpartitioned one.
-        lake.list.splice(..0, partitioned);
-        lake.resolver.renames = Arc::new(self.renames.clone());
-        lake.needs_replan = true;
+        // The list is in dependency order, and a wanted view reads no other one.
+        views.list.splice(..0, wanted);
+        views.needs_replan = true;
+
+        if *views.resolver.renames != self.renames {
+            views.resolver.renames = Arc::new(self.renames.clone());
+            self.renames.write(sink)?;
+        }
         // `create_catalog` does nothing without views, but the former ones must still be deleted.
-        if lake.list.is_empty() {
-            lake.write(sink)
+        if views.list.is_empty() && had_views {
+            views.write(sink)
         } else {
-            lake.create_catalog(sink)
+            views.create_catalog(sink)
         }
     }
 }

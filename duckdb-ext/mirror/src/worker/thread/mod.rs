@@ -1,5 +1,7 @@
 //! Carries out the scheduler's actions and the callers' commands, and publishes the results.
 
+mod standby;
+
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -21,6 +23,7 @@ use crate::lake::maintenance;
 use crate::mirror::{DesiredState, Mirror, WorkOutcome};
 use crate::pipeline::Pipeline;
 use crate::read::batch_reader::{BatchReader, NextBatch};
+use crate::standby::adopt;
 use crate::status::report::{OverdueWork, Retry, RunState, report_tables};
 use crate::tiers;
 use crate::tiers::lake_tier::InventoryTrigger;
@@ -229,7 +232,13 @@ impl Worker {
             return Ok(());
         };
         self.lake_watch.expire();
-        self.pipeline.lake_error = match self.check_lake() {
+        let mut checked = self.check_role_and_lake();
+        if let Err(Abort::Failed(error)) = &checked
+            && self.yields_to(error)
+        {
+            checked = self.follow_lake();
+        }
+        self.pipeline.lake_error = match checked {
             Err(Abort::Failed(error)) => Some(error),
             _ => None,
         };
@@ -245,6 +254,15 @@ impl Worker {
             report.reloads.clone_from(&applier.state().reloads);
         });
         Ok(())
+    }
+
+    /// Compares the worker's state with its lake, before a command.
+    fn check_role_and_lake(&mut self) -> ActionResult {
+        if self.pipeline.applier.is_standby() {
+            return self.follow_lake();
+        }
+        self.check_lake()?;
+        self.check_lease()
     }
 
     /// Blocks until the mirror is resumed or stopped, or a command arrives.
@@ -272,6 +290,11 @@ impl Worker {
     /// Runs one action of the scheduler, and the background work between actions.
     fn step(&mut self) -> ActionResult {
         let mirror = &self.mirror.clone();
+        if self.pipeline.applier.is_standby()
+            && let Some(replica) = &mirror.replica
+        {
+            return self.stand_by(replica);
+        }
         if let Err(abort) = self.check_lake() {
             // Count a failed check as an attempt, so that waiting callers see its error.
             mirror.begin_attempt();
@@ -280,6 +303,7 @@ impl Worker {
         self.sync_tiers()?;
 
         mirror.begin_attempt();
+        self.adopt_definition()?;
         self.track_overdue_work()?;
         let version_before = self.pipeline.applier.version();
         let work = self.pending_work();
@@ -351,8 +375,8 @@ impl Worker {
             .applier
             .connection()
             .with_continuity(|continuity| continuity.has_failed());
-        // Only a mirror in a lake has a continuity to check.
-        let Some(has_failed) = has_failed else {
+        // Only a mirror in a lake has a continuity to check, and a standby has no commits in it.
+        let Some(has_failed) = has_failed.filter(|_| !pipeline.applier.is_standby()) else {
             return Ok(false);
         };
         if !has_failed && !lake_watch.is_due() {
@@ -410,6 +434,9 @@ impl Worker {
         if (error.is_final() || discontinuity.flatten().is_some())
             && matches!(self.check_lake(), Ok(true))
         {
+            return Ok(());
+        }
+        if self.yields_to(error) {
             return Ok(());
         }
 
@@ -497,9 +524,11 @@ impl Worker {
     fn poll(&mut self, after: Version, timeout: Duration) -> ActionResult {
         let mirror = &self.mirror.clone();
         let applier = &self.pipeline.applier;
-        // A request, or rows to move between tiers, end the wait early.
+        // A request, rows to move between tiers, or the writer's definition end the wait early.
         let head = mirror.source.wait(after, timeout, &|| {
-            mirror.has_request() || tiers::has_tier_move(applier)
+            mirror.has_request()
+                || tiers::has_tier_move(applier)
+                || adopt::pending(applier).is_some()
         })?;
         if mirror.has_request() {
             return Ok(());
@@ -717,6 +746,7 @@ impl Worker {
         // Wake the lake tier if this batch makes a flush due.
         if let Some((link, lake)) = mirror.tiers()
             && link.record_batch(last, stats.rows)
+            && mirror.is_writer()
         {
             lake.expedite(last);
         }
@@ -766,6 +796,9 @@ impl Worker {
                 mirror.source.interrupt();
             }
             Ok(()) => {}
+            Err(error @ Error::Fenced(_)) if self.lake_replica().is_some() => {
+                return Err(error.into());
+            }
             Err(error) => {
                 tracing::warn!(kind = ?error.kind(), "tier synchronization failed");
                 mirror.update(|report| report.record_error(&error));
@@ -934,6 +967,11 @@ impl Worker {
         }
         drop(work);
         drop(lake);
+        if let Some(replica) = &mirror.replica
+            && mirror.target.is_lake()
+        {
+            replica.leave();
+        }
 
         mirror.update(|report| {
             report.state = RunState::Detached;
