@@ -14,6 +14,14 @@ x-node: &node
   command: maniac serve /etc/maniac/node.toml
   healthcheck: { test: maniac status /var/lib/maniac/shop.maniac, interval: 5s }
 
+x-replica: &replica
+  <<: *service
+  command: maniac serve /etc/maniac/lake.toml
+  environment: { PGPASSWORD: "${LAKE_PASSWORD:?choose a password for the lake's catalog}" }
+  depends_on: [catalog]
+  # The replicas share only the lake's files. Each rebuilds the rest when its container is replaced.
+  volumes: ["lake-files:/var/lib/maniac/lake_files", "./lake.toml:/etc/maniac/lake.toml:ro", "./tls:/etc/maniac/tls:ro"]
+
 services:
   a:
     <<: *node
@@ -30,13 +38,12 @@ services:
     environment: { MANIAC_NODE: c }
     networks: { default: { ipv4_address: 10.77.0.13 } }
     volumes: ["c-data:/var/lib/maniac", "./node.toml:/etc/maniac/node.toml:ro", "./tls:/etc/maniac/tls:ro"]
-  lake:
-    <<: *service
-    command: maniac serve /etc/maniac/lake.toml
-    environment: { PGPASSWORD: "${LAKE_PASSWORD:?choose a password for the lake's catalog}" }
-    depends_on: [catalog]
+  lake-1:
+    <<: *replica
     networks: { default: { ipv4_address: 10.77.0.14 } }
-    volumes: ["lake-data:/var/lib/maniac", "./lake.toml:/etc/maniac/lake.toml:ro", "./tls:/etc/maniac/tls:ro"]
+  lake-2:
+    <<: *replica
+    networks: { default: { ipv4_address: 10.77.0.16 } }
   catalog:
     image: postgres:17
     restart: unless-stopped
@@ -47,4 +54,4 @@ services:
 networks:
   default: { ipam: { config: [{ subnet: 10.77.0.0/24 }] } }
 
-volumes: { a-data: {}, b-data: {}, c-data: {}, lake-data: {}, catalog-data: {} }
+volumes: { a-data: {}, b-data: {}, c-data: {}, lake-files: {}, catalog-data: {} }

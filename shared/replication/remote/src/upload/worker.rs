@@ -373,6 +373,12 @@ impl Upload {
             if progress.version >= head || store.upload_state().remote()?.is_none() {
                 return Ok(());
             }
+            // A leader without a majority cannot upload, but its election has added no commit.
+            if !matches!(sent, Ok(Participation::Writer))
+                && store.has_only_raft_entries(progress.version, head)?
+            {
+                return Ok(());
+            }
 
             match sent {
                 // Only `is_alive` can have cancelled the request.
@@ -600,9 +606,16 @@ impl Upload {
             None => uploader.flush(store, before.version, &report).map(Some),
         };
 
+        // A new leader without a majority cannot write, and may not know how far its predecessor
+        // has uploaded.
+        let mut of_predecessor = None;
+        if writes && store.is_replica() && matches!(sent, Err(RemoteError::Store(_))) {
+            of_predecessor = uploader.observe(store, should_continue).unwrap_or_default();
+        }
+
         // Save the outcome, for this process and for the others.
         let (requests_after, bytes_after) = uploader.bucket().totals();
-        let totals = UploadProgress {
+        let mut totals = UploadProgress {
             requests: before.requests + requests_after - requests_before,
             bytes: before.bytes + bytes_after - bytes_before,
             // This is the checkpoint of another node onto which the next one would be rebased.
@@ -621,6 +634,14 @@ impl Upload {
             is_store_corrupt: false,
             ..before.clone()
         };
+        if let Some((end, time_ms)) = of_predecessor
+            && end.version > before.version
+        {
+            totals.version = end.version;
+            totals.segment = end.segment;
+            totals.offset = end.offset;
+            totals.time_ms = time_ms;
+        }
         self.failed.store(sent.is_err(), Release);
         *self.root_error.lock() = match &sent {
             Err(
