@@ -95,6 +95,7 @@ impl Config {
     };
     pub const POSTGRES_CATALOG: Self = Self {
         name: "postgres-catalog",
+        labels: &["postgres-catalog"],
         lake: Lake::Postgres,
         ..Self::DEFAULT
     };

@@ -125,7 +125,7 @@ impl CommandServer {
         // The guard delays the exit of the process while this thread calls DuckDB.
         let (_busy, instance) = busy()
             .zip(self.instance.upgrade())
-            .ok_or_else(|| Error::source("DuckDB is exiting"))?;
+            .ok_or_else(|| Error::with_kind(maniac_base::Kind::Unavailable, "DuckDB is exiting"))?;
         Ok(match command {
             // The answer is false if another process has that socket.
             Command::Listen(socket) => match self.clone().listen(&socket) {

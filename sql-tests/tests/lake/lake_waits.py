@@ -7,7 +7,6 @@ import os
 import random
 import signal
 import sqlite3
-import subprocess
 import threading
 
 from cases import case, run_case
@@ -289,24 +288,22 @@ def frozen_beyond_retention_in_a_namespace():
 
 @case
 def a_busy_mirror_is_taken_over_in_a_namespace():
-    """A process on another host takes over a busy mirror, and no table needs a repair."""
+    """A process with other options takes over a busy mirror, and no table needs a repair."""
     attach = ATTACH[:-1] + ", mode := 'streaming')"
     shop = Shop(attach=attach)
-    refused(DuckDB(shop.server.catalog), attach, "on this machine applies changes to")
 
-    for _ in range(3):
+    for days in 2, 3, 4:
         successor = on_new_host(shop.server.catalog)
         old = shop.duck
         shop.duck = successor
-        taker = in_background(shop.duck, attach)
+        taker = in_background(shop.duck, attach.replace("1 day", f"{days} days"))
         while taker.is_alive():
             shop.write()
             taker.join(0.02)
         shop.write()
         assert shop.status("repaired_tables") == 0
-        eventually(
-            lambda: "no longer applied" in str(old("SELECT last_error FROM maniac_status()"))
-        )
+        assert shop.status("role") == "writer"
+        eventually(lambda: old("SELECT role FROM maniac_status()") == [("standby",)])
 
     shop.converges()
     assert shop.status("repaired_tables") == 0

@@ -466,4 +466,23 @@ def a_restarted_process_of_a_service_keeps_the_definition_of_its_lake():
             service.process.kill()
 
 
+@case
+def a_restarted_process_of_a_service_follows_a_renamed_table():
+    pool = Pool()
+    service = Service(pool, "only", "[tables.orders]\nexclude_columns = ['note']")
+    try:
+        service.await_role(is_writer=True)
+        pool.app.execute("ALTER TABLE orders RENAME TO purchases")
+        service.kill_duckdb()
+        eventually(lambda: service.metric("maniac_mirror_restarts_total") == 1)
+        service.await_role(is_writer=True)
+
+        reader = DuckDB(pool.server.catalog, "READ_ONLY", maniac=False)
+        rows = pool.app.execute(ORDERS.format("").replace("orders", "purchases")).fetchall()
+        eventually(lambda: ("purchases",) in reader("SELECT table_name FROM duckdb_tables()"))
+        assert reader("FROM lake.shop.purchases ORDER BY id") == rows
+    finally:
+        service.process.kill()
+
+
 run_case(globals())

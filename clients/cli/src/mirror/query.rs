@@ -108,15 +108,20 @@ fn find_served(args: &Query, branch: &str) -> Result<Option<Mirror>> {
         if let Some(store) = &store {
             mirrors.extend(served(store)?);
         }
+        let is_branch_served = mirrors.iter().any(|mirror| mirror.branch() == branch);
         let selected = mirrors.into_iter().find(|mirror| match &args.mirror {
             Some(name) => mirror.name() == name,
             None => mirror.branch() == branch,
         });
-        if selected.is_some() || args.mirror.is_some() {
+        if selected.is_some() {
             return Ok(selected);
         }
         match ServingLock::find(store.as_deref().unwrap_or(path), branch) {
             Serving::Never => return Ok(None),
+            // Another mirror of the branch explains the lock, so the name may be mistyped.
+            Serving::Now if is_branch_served && start.elapsed() > RESTART_TIMEOUT => {
+                return Ok(None);
+            }
             Serving::Now => {}
             Serving::Earlier(lock) => {
                 let message = format!(

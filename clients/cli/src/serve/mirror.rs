@@ -31,7 +31,7 @@ use crate::signals;
 
 /// The variable in which DuckDB's extension looks for the path of a mirror's record.
 const RECORD_VARIABLE: &str = "MANIAC_SERVED_RECORD";
-/// The variable that tells the extension to keep what other replicas have changed since the start.
+/// The variable that tells the extension to keep a mirror's stored definition.
 const RESTART_VARIABLE: &str = "MANIAC_SERVED_RESTART";
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The process is restarted after this many checks without memory. Until then the mirror retries by
@@ -149,7 +149,9 @@ impl MirrorService {
         // `None` keeps DuckDB's default block size.
         DuckDb::start(database.as_deref(), None, |command| {
             command.envs(record.map(|path| (RECORD_VARIABLE, path)));
-            command.envs(self.has_attached.then_some((RESTART_VARIABLE, "1")));
+            if self.has_attached {
+                command.env(RESTART_VARIABLE, &self.settings.name);
+            }
             command.current_dir(&self.settings.directory);
             if self.settings.quack.is_some() {
                 // httpfs would copy the backup's credentials into settings, so hide them.

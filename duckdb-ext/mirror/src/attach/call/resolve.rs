@@ -22,7 +22,8 @@ use super::host::Host;
 use crate::mirror::Mirror;
 use crate::options::MirrorOptions;
 
-/// `maniac serve` sets this variable in a process that replaces one whose attach has succeeded.
+/// `maniac serve` names its mirror in this variable, if the process replaces one that has attached
+/// that mirror.
 const RESTART_VARIABLE: &str = "MANIAC_SERVED_RESTART";
 
 /// Everything that is needed to start a mirror.
@@ -41,6 +42,8 @@ pub struct ResolvedCall {
     pub link: Option<Arc<TierLink>>,
     /// True if the mirror is new, and neither the call nor a base mirror gives it a `time_zone`.
     pub lacks_time_zone: bool,
+    /// True if a service resumes the mirror after a failure of its process.
+    pub is_restart: bool,
 }
 
 impl ResolvedCall {
@@ -72,6 +75,8 @@ impl ResolvedCall {
                 "{source} gives no name for the mirror: choose one with schema := '...'"
             )));
         }
+        let is_restart = existing.is_some()
+            && std::env::var(RESTART_VARIABLE).is_ok_and(|served| served == name);
         options.mirror.schema = Some(name);
         options.mirror.branch = Some(branch);
 
@@ -86,6 +91,12 @@ impl ResolvedCall {
         let mut resolved = ResolvedCall::new(session, call, source, options, Scope::Mirror)?;
         resolved.lacks_time_zone =
             existing.is_none() && base.is_none() && resolved.options.mirror.time_zone.is_none();
+        // The stored definition has followed the source's renames since the start, and the changes
+        // of other replicas.
+        if is_restart && !resolved.call.is_resync() {
+            resolved.is_restart = true;
+            resolved.call.config = None;
+        }
         // The generation counts the mirror's moves. This fails if the call would move it without
         // `move := true`.
         if let Some(existing) = existing {
@@ -126,6 +137,7 @@ impl ResolvedCall {
             target,
             link,
             lacks_time_zone: false,
+            is_restart: false,
         })
     }
 
@@ -152,7 +164,7 @@ impl ResolvedCall {
             views: (config.map(|file| file.config.views.clone())).unwrap_or_default(),
             over: None,
             resync: self.call.is_resync(),
-            is_restart: std::env::var_os(RESTART_VARIABLE).is_some(),
+            is_restart: self.is_restart,
         }
     }
 }
