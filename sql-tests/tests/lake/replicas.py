@@ -415,7 +415,10 @@ class Service:
             config = "shop.toml"
             options = {{ tiered = true }}""")
         environment = os.environ | {"MANIAC_DUCKDB": str(TOOLS / "duckdb")}
-        self.process = subprocess.Popen([MANIAC, "serve", f"{name}/serve.toml"], env=environment)
+        self.log = pathlib.Path(f"{name}/log")
+        with self.log.open("w") as log:
+            command = [MANIAC, "serve", f"{name}/serve.toml"]
+            self.process = subprocess.Popen(command, env=environment, stderr=log)
 
     def metric(self, name):
         try:
@@ -428,6 +431,8 @@ class Service:
     def await_role(self, is_writer):
         eventually(lambda: self.metric("maniac_mirror_writer") == is_writer)
         eventually(lambda: self.metric("maniac_mirror_up") == 1)
+        # The service logs this once the attach has returned.
+        eventually(lambda: "role: " in self.log.read_text().rpartition("retrying")[2])
 
     def kill_duckdb(self):
         tasks = pathlib.Path(f"/proc/{self.process.pid}/task").glob("*/children")
