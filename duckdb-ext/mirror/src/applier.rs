@@ -819,10 +819,9 @@ impl Applier {
     /// Repairs the drift that the sink reports, and returns the number of recreated tables.
     pub(crate) fn repair_drift(&mut self) -> Result<u64> {
         self.reconcile()?;
-        let drift = self
-            .sink
-            .find_drift(&self.state.tables, self.state.version)?;
+        let drift = self.context().find_drift()?;
         if drift.is_empty() {
+            self.recompute_stale_views(ViewPlans::Keep)?;
             Ok(0)
         } else {
             self.repair(&drift)

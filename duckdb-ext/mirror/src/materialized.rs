@@ -71,11 +71,7 @@ pub fn create(
     let name = request.name;
     applier.reconcile()?;
     applier.context().state.views.set_functions(functions);
-    if !applier
-        .state()
-        .views
-        .is_current(applier.connection(), request)
-    {
+    if !applier.state().views.is_current(applier.sink(), request) {
         Evolver::check_not_evolving(applier, name)?;
         let schema = applier.connection().target.display_name();
         // Evolutions name their tables with these prefixes. A view's own name is free for its

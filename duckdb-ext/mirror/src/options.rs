@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use maniac_model::config::{Attachment, Options, ViewConfig};
 use maniac_model::schema::{Mappings, OnMismatch, Pairs, Selection};
+use maniac_model::sql::Name;
 use maniac_sink::MaintenanceChange;
 
 use crate::attach::overlay::ForkTables;
@@ -59,5 +60,14 @@ impl BatchOptions {
     pub(crate) fn wants_low_lag(&self) -> bool {
         self.batch_interval
             .is_some_and(|interval| interval < MAX_BATCH_INTERVAL)
+    }
+}
+
+impl MirrorOptions {
+    /// Returns the names of the given views that have partition keys.
+    pub(crate) fn partitioned_views(&self) -> impl Iterator<Item = Name> {
+        let views = self.views.0.iter();
+        let partitioned = views.filter(|(_, view)| !view.partition_by.is_empty());
+        partitioned.map(|(name, _)| Name::from(name))
     }
 }

@@ -88,8 +88,8 @@ pub use connection::{Connection, TransactionEnd, repeat_aborted};
 pub use continuity::{Continuity, Discontinuity};
 pub use costs::Costs;
 pub use ducklake::{
-    AUTHOR, CatalogFiles, DuckLakeSink, FilePins, erasure, has_new_metadata, newest_own_snapshot,
-    reuse, snapshot_at_version, starvation_advice, upgrade,
+    AUTHOR, CatalogFiles, DuckLakeSink, FilePins, MaintainedTables, erasure, has_new_metadata,
+    newest_own_snapshot, reuse, snapshot_at_version, starvation_advice, upgrade,
 };
 pub use forking::{Fork, Sharing};
 pub use interface::{Batch, Changes, Drift, OldRows, Operation, SinkOperations, Storage};

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use maniac_duckdb_host::sessions::Lease;
 use maniac_model::error::{Error, Result};
+use maniac_model::sql::Name;
 
 use crate::ducklake::DuckLakeSink;
 use crate::native::NativeSink;
@@ -76,6 +77,17 @@ impl Sink {
         let outcome = work(self);
         self.end(TransactionEnd::after(&outcome))?;
         outcome
+    }
+
+    /// Returns true if `name` is a [merged table](crate::tiered).
+    pub fn is_merged(&self, name: &Name) -> bool {
+        self.as_hot_tier()
+            .is_some_and(|tier| tier.native_parts(name).is_some())
+    }
+
+    /// Returns true if `name` is a table of the mirror's schema, or a merged one.
+    pub fn has_table(&self, name: &Name) -> bool {
+        self.is_merged(name) || self.connection().has_table(name)
     }
 
     /// Returns the sink if it writes to a lake.

@@ -194,7 +194,10 @@ impl Observer for InstanceObserver {
             let Some(inventory) = link.inventory() else {
                 continue;
             };
-            for (_, lake) in inventory.tables.iter().collect::<BTreeMap<_, _>>() {
+            let tables = inventory.tables.values().chain(inventory.views.values());
+            for lake in
+                BTreeMap::from_iter(tables.map(|lake| (&lake.table.name, lake))).into_values()
+            {
                 let (cold, warm) = tiers::cold_and_warm(link, lake);
                 let used = [("warm", warm), ("cold", cold)]
                     .into_iter()

@@ -176,6 +176,7 @@ fn tiers(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let session = instance.sessions.lease()?;
     let inventory = link.inventory();
     let rules = link.rules();
+    let views = mirror.report().materialized_views;
     let mut rows = Vec::new();
     for (table, parts) in tables {
         // The option may name a column that the table does not have at present.
@@ -193,10 +194,13 @@ fn tiers(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
             ));
         }
 
-        let Some(lake) = inventory
-            .as_ref()
-            .and_then(|inventory| inventory.table(&table.source))
-        else {
+        let is_view = views.iter().any(|view| view.name == table.name);
+        let Some(lake) = inventory.as_ref().and_then(|inventory| {
+            inventory
+                .views
+                .get(&table.name)
+                .or(inventory.table(&table.source).filter(|_| !is_view))
+        }) else {
             continue;
         };
         let (cold, warm) = cold_and_warm(&link, lake);

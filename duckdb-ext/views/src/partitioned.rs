@@ -13,14 +13,19 @@ use crate::plan::column::stored_type;
 use crate::plan::graph::{Graph, HiddenStep, Projection};
 use crate::plan::planner::Planner;
 use crate::plan::step_plan::{Class, Shape, StepPlan};
-use maniac_model::schema::partition_keys;
+use maniac_model::schema::{
+    ColumnType, MirrorColumn, MirrorTable, OutputColumn, Projection as TableProjection, Tables,
+    partition_keys,
+};
 use maniac_model::sql::{Name, Sql, ident, sql};
 
-/// Returns a plan whose last step stores the view's own columns under the view's own name. A view
-/// that stores the state of aggregates, or has hidden steps, gets one more step for that. `terms`
-/// are the user's partition keys, and `prefix` begins the names of hidden steps.
+/// Returns a plan whose last step stores the view's own columns under the view's own name. It is
+/// [keyed](crate::plan::keyed) if possible. Any other view that stores the state of aggregates, or
+/// has hidden steps, gets one more step. `terms` are the user's partition keys, and `prefix` begins
+/// the names of hidden steps.
 pub(crate) fn partitioned(
     planner: &Planner<'_>,
+    tables: &Tables,
     mut plan: ViewPlan,
     terms: &[String],
     prefix: &str,
@@ -46,6 +51,16 @@ pub(crate) fn partitioned(
         .map(|column| (&column.name, column.data_type.clone()))
         .collect();
     let partitions = Some(partition_keys(terms, &typed).map_err(|error| refusal(&error.message))?);
+
+    if plan.graph.is_none() {
+        let stored = StepPlan {
+            columns: columns.clone(),
+            ..(*plan.definition).clone()
+        };
+        if let Some(keyed) = planner.keyed(&stored, &|name| rowid_column(tables, name))? {
+            plan.definition = Arc::new(keyed);
+        }
+    }
 
     // An aggregation stores the state of its aggregates, so turn it into a hidden step.
     if plan.graph.is_none() && matches!(plan.definition.shape, Shape::Aggregation(_)) {
@@ -99,4 +114,47 @@ pub(crate) fn partitioned(
         table: Some(Arc::new(StepPlan { partitions, ..step })),
         ..plan
     })
+}
+
+fn rowid_column(tables: &Tables, name: &Name) -> Option<Name> {
+    let table = tables.iter().find(|table| table.name == *name)?;
+    let key = table.key_columns().next().filter(|_| table.key_is_rowid)?;
+    let columns = table.output_columns();
+    let is_shown = columns.iter().any(|(name, _)| **name == key.name);
+    is_shown.then(|| key.name.clone())
+}
+
+/// Describes a partitioned view as a table, to which the rules of tiers apply. That of a keyed view
+/// has a rowid, and the source name of its first table.
+pub(crate) fn as_tiered_table(plan: &ViewPlan, name: &Name, tables: &Tables) -> MirrorTable {
+    let step = &plan.definition;
+    let outputs = step.columns.iter().map(|column| OutputColumn {
+        name: column.name.clone(),
+        expression: ident(&column.name),
+        is_computed: true,
+        data_type: column.data_type.clone(),
+    });
+    let projection = TableProjection {
+        outputs: outputs.collect(),
+        ..TableProjection::default()
+    };
+    let mut table = MirrorTable {
+        name: name.clone(),
+        projection: Some(Arc::new(projection)),
+        ..MirrorTable::default()
+    };
+    if let Some(key) = &step.row_key
+        && let first = &step.joined[0].sources[0].table
+        && let Some(first) = tables.iter().find(|table| table.name == *first)
+    {
+        table.source = first.source.clone();
+        table.columns = vec![MirrorColumn {
+            name: step.columns[key.column].name.clone(),
+            column_type: ColumnType::BigInt,
+            ..MirrorColumn::default()
+        }];
+        table.key = vec![0];
+        table.key_is_rowid = true;
+    }
+    table
 }

@@ -129,8 +129,8 @@ impl<'t> Takeover<'t> {
         progress: LoadObserver,
     ) -> Result<Vec<LoadedTable>> {
         let version = applier.version();
-        let cx = applier.context();
-        let mut drift = cx.sink.find_drift(&cx.state.tables, version)?;
+        let mut cx = applier.context();
+        let mut drift = cx.find_drift()?;
         for table in cx.state.tables.iter() {
             let name = table.name.as_str();
             if self.missing.contains_key(name) || self.inlined.contains(name) {

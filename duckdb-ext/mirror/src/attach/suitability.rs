@@ -91,8 +91,10 @@ pub(crate) fn check(
     let is_current = source.tables(old.state.version).ok() == Some(source.tables(source.head()?)?);
     let keeps_selection = options.selection.is_all() || options.selection == old.state.selection;
     if keeps_mappings && keeps_selection && is_current {
+        let views = old.definition.views.partitioned_names();
+        let views = Vec::from_iter(views.chain(options.partitioned_views()));
         session.with_lakes_paused(|session| {
-            check_rules(session, &link.rules(), &old.target, &tables)
+            check_rules(session, &link.rules(), &old.target, &tables, &views)
         })?;
     }
     session.with_lakes_paused(|session| check_hot_names(session, old, &tables, &link.hot))

@@ -5,7 +5,7 @@ use maniac_model::error::Result;
 use maniac_model::schema::Tables;
 use maniac_model::source::{Source, SourceTable};
 use maniac_sink::state::StoredOptions;
-use maniac_sink::{Operation, Sink, state};
+use maniac_sink::{Drift, Operation, Sink, state};
 
 use crate::convert::rejects::Rejects;
 use crate::plan::Planner;
@@ -93,6 +93,19 @@ impl Context<'_> {
     pub(crate) fn set_commit_message(&mut self, message: &str) -> Result<()> {
         self.sink
             .execute(Operation::Label(message, Some(self.state.version)))
+    }
+
+    /// Returns the tables that must be reloaded, and schedules the same for views.
+    pub(crate) fn find_drift(&mut self) -> Result<Drift> {
+        let drift = self
+            .sink
+            .find_drift(&self.state.tables, self.state.version)?;
+        if let Some(tier) = self.sink.as_hot_tier_mut() {
+            for view in tier.take_lost_views() {
+                self.state.views.request_rebuild(&view);
+            }
+        }
+        Ok(drift)
     }
 
     /// Brings the materialized views up to date. Returns true if a view was recreated.

@@ -4,7 +4,7 @@
 
 use maniac_model::error::Result;
 use maniac_model::sql::Name;
-use maniac_sink::{Continuity, MaintenanceRequest, StepReport};
+use maniac_sink::{Continuity, MaintainedTables, MaintenanceRequest, StepReport};
 
 use crate::applier::Applier;
 use crate::execute::context::Context;
@@ -40,7 +40,11 @@ pub(crate) fn run(applier: &mut Applier, request: &MaintenanceRequest) -> Result
     let outcome = lake.run_maintenance(
         request,
         options.maintenance,
-        (&state.tables, &others),
+        MaintainedTables {
+            tables: &state.tables,
+            views: &state.views.partitioned_tables(&state.tables),
+            others: &others,
+        },
         state.version,
     );
     // The connection to the catalog may have failed during a commit, so have the lake checked.

@@ -4,13 +4,14 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use maniac_model::error::Result;
+use maniac_model::schema::MirrorTable;
 use maniac_model::sql::Name;
 use maniac_sink::tiered::{LakeInventory, LakeTable, StoredDefinition, TierLink};
 use maniac_sink::{CatalogFiles, Connection, snapshot_at_version};
 
 use crate::applier::Applier;
 use crate::tiers::lake_definition::{self, StoreOutcome};
-use crate::tiers::planner::TierPlanner;
+use crate::tiers::planner::{TierPlanner, has_rule};
 
 /// The event after which the lake tier sends the hot tier a new
 /// [inventory](maniac_sink::tiered::LakeInventory).
@@ -64,6 +65,10 @@ impl LakeTier {
             session, target, ..
         } = connection;
         let link = &self.link;
+        let state = applier.state();
+        let mirrored = Vec::from_iter(state.tables.iter().map(|table| &**table));
+        let partitioned = state.views.partitioned_tables(&state.tables);
+        let described = Vec::from_iter(mirrored.iter().copied().chain(&partitioned));
         // `written` has the bytes of the files since `next_file`, by table.
         let CatalogFiles {
             mut files,
@@ -72,7 +77,7 @@ impl LakeTier {
         } = CatalogFiles::read(
             session,
             target,
-            &applier.state().tables,
+            &described,
             &link.rules().age_column,
             self.next_file,
         )?;
@@ -80,9 +85,7 @@ impl LakeTier {
 
         // Describe each table. It keeps its old ranges and its counters from the last inventory.
         let last = link.inventory();
-        let mut tables: HashMap<Name, LakeTable> = HashMap::new();
-        for table in applier.state().tables.iter() {
-            let last = last.as_ref().and_then(|last| last.table(&table.source));
+        let mut describe = |table: &MirrorTable, last: Option<&LakeTable>| {
             let (old, mut sums) = last
                 .map(|last| (last.old.clone(), last.written))
                 .unwrap_or_default();
@@ -94,14 +97,24 @@ impl LakeTier {
             *sum += written.get(&table.name).unwrap_or(&0);
             let files = files.remove(&table.name).unwrap_or_default();
             let has_rejects = applier.rejects().may_have(&table.name);
-            let lake = LakeTable {
-                table: (**table).clone(),
+            LakeTable {
+                table: table.clone(),
                 has_rejects,
                 files,
                 old,
                 written: sums,
-            };
-            tables.insert(table.source.clone(), lake);
+            }
+        };
+        let mut tables: HashMap<Name, LakeTable> = HashMap::new();
+        for table in mirrored {
+            let last = last.as_ref().and_then(|last| last.table(&table.source));
+            tables.insert(table.source.clone(), describe(table, last));
+        }
+        let mut views: HashMap<Name, LakeTable> = HashMap::new();
+        for view in &partitioned {
+            let last = last.as_ref().and_then(|last| last.views.get(&view.name));
+            let last = last.filter(|last| last.table == *view);
+            views.insert(view.name.clone(), describe(view, last));
         }
 
         // A user's call evaluates the tiering rules without the planner's cached ranges, and a
@@ -111,14 +124,25 @@ impl LakeTier {
         }
         let decided = match trigger {
             InventoryTrigger::Flush => Ok(()),
-            _ => self
-                .planner
-                .decide(connection, applier.source(), link, &mut tables),
+            _ => {
+                let source = applier.source();
+                let of_tables = self.planner.decide(connection, source, link, &mut tables);
+                let own = views.values_mut().filter(|view| has_rule(link, view));
+                of_tables.and(self.planner.apply_rules(connection, source, link, own))
+            }
         };
+        // A view without a rule ages with its first table.
+        for view in views.values_mut().filter(|view| !has_rule(link, view)) {
+            let first = tables
+                .get(&view.table.source)
+                .filter(|_| view.table.key_is_rowid);
+            view.old = first.and_then(|first| first.old.clone());
+        }
         link.publish(LakeInventory {
             snapshot,
             version: applier.version(),
             tables,
+            views,
         });
         decided
     }

@@ -16,6 +16,7 @@ pub use self::commit::{change_definition, commit_definition};
 pub use self::planner::check_table_names;
 use crate::applier::Applier;
 use crate::execute::context::Context;
+use crate::options::MirrorOptions;
 
 /// Returns true if the hot tier may have rows to move to or from the lake now.
 pub fn has_tier_move(applier: &Applier) -> bool {
@@ -42,7 +43,8 @@ pub(crate) fn make_tier_move(applier: &mut Applier) -> Result<()> {
     let Some(tier) = sink.as_hot_tier_mut() else {
         return Ok(());
     };
-    let moved = tier.make_tier_move(&state.tables, source, state.version);
+    let views = || state.views.partitioned_tables(&state.tables);
+    let moved = tier.make_tier_move(&state.tables, views, source, state.version);
     if moved.is_err() {
         // A failed move may have committed, so make the sink read its tables again.
         sink.refresh(&state.tables)?;
@@ -50,15 +52,28 @@ pub(crate) fn make_tier_move(applier: &mut Applier) -> Result<()> {
     moved
 }
 
-/// Returns the hot tier's tables. A table that also reads the lake comes with the names of its hot
-/// part and its delta. The hot part has the rows that stay in native tables, and the delta the
-/// changes to the rows in the lake.
+/// Returns the hot tier's tables and partitioned views. One that also reads the lake comes with the
+/// names of its hot part and its delta. The hot part has the rows that stay in native tables, and
+/// the delta the changes to the rows in the lake.
 pub fn native_parts(applier: &Applier) -> Vec<(MirrorTable, Option<[Name; 2]>)> {
-    let parts = |table: &MirrorTable| applier.hot_tier()?.native_parts(&table.name);
-    applier
-        .state()
-        .tables
-        .iter()
-        .map(|table| ((**table).clone(), parts(table)))
+    let state = applier.state();
+    let tables = state.tables.iter().map(|table| (**table).clone());
+    let with_parts = |table: MirrorTable| {
+        let parts = applier
+            .hot_tier()
+            .and_then(|tier| tier.native_parts(&table.name));
+        (table, parts)
+    };
+    let views = state.views.partitioned_tables(&state.tables);
+    tables.chain(views).map(with_parts).collect()
+}
+
+/// Returns the names of the partitioned views that a lake tier has, or gets from `options`.
+pub fn partitioned_views(applier: &Applier, options: &MirrorOptions) -> Vec<Name> {
+    let views = applier.materialized_views().into_iter();
+    let views = views.filter(|view| !view.partition_by.is_empty());
+    views
+        .map(|view| view.name)
+        .chain(options.partitioned_views())
         .collect()
 }

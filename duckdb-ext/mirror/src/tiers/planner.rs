@@ -37,18 +37,7 @@ impl TierPlanner {
         link: &TierLink,
         tables: &mut HashMap<Name, LakeTable>,
     ) -> Result<()> {
-        let mut outcome = Ok(());
-        for lake in tables.values_mut() {
-            match self.old_ranges(connection, source, link, lake) {
-                Ok(old) => lake.old = Some(old),
-                Err(error) => {
-                    lake.old = None;
-                    if outcome.is_ok() {
-                        outcome = Err(error);
-                    }
-                }
-            }
-        }
+        let outcome = self.apply_rules(connection, source, link, tables.values_mut());
 
         // Keep the ranges hot that queries read often.
         if let Some(tracker) = &link.tracker {
@@ -80,6 +69,29 @@ impl TierPlanner {
         outcome
     }
 
+    /// Like [`Self::decide`], without regard to reads.
+    pub(crate) fn apply_rules<'t>(
+        &mut self,
+        connection: &Connection,
+        source: &dyn Source,
+        link: &TierLink,
+        tables: impl Iterator<Item = &'t mut LakeTable>,
+    ) -> Result<()> {
+        let mut outcome = Ok(());
+        for lake in tables {
+            match self.old_ranges(connection, source, link, lake) {
+                Ok(old) => lake.old = Some(old),
+                Err(error) => {
+                    lake.old = None;
+                    if outcome.is_ok() {
+                        outcome = Err(error);
+                    }
+                }
+            }
+        }
+        outcome
+    }
+
     /// Returns the ranges of one table that are old and match no active warm-up rule.
     fn old_ranges(
         &mut self,
@@ -99,8 +111,9 @@ impl TierPlanner {
             }
             None => None,
         };
-        // A table without a tiering key stays in the hot tier.
-        let Some(tiering_key) = TieringKey::of(rules, &lake.table) else {
+        // A table without a tiering key stays in the hot tier, and so does a view without a key.
+        let tiering_key = TieringKey::of(rules, &lake.table);
+        let Some(tiering_key) = tiering_key.filter(|_| !lake.table.key.is_empty()) else {
             return Ok(Ranges::default());
         };
 
@@ -183,15 +196,23 @@ impl TierPlanner {
     }
 }
 
+/// Returns true if `age_column` or `keep_hot` names the table.
+pub(crate) fn has_rule(link: &TierLink, lake: &LakeTable) -> bool {
+    let rules = link.rules();
+    let name = &lake.table.name;
+    rules.age_column.get(name).is_some() || warm_up_rule(&rules, name).is_some()
+}
+
 /// Checks the rules against the tables of a mirror that is about to get tiers, which are in
-/// `target`.
+/// `target`, and against the names of its partitioned views.
 pub(crate) fn check_rules(
     session: &Session,
     rules: &TierRules,
     target: &Target,
     tables: &Tables,
+    views: &[Name],
 ) -> Result<()> {
-    let names = Vec::from_iter(tables.iter().map(|table| &table.name));
+    let names = Vec::from_iter(tables.iter().map(|table| &table.name).chain(views));
     check_table_names(rules, &names)?;
     for table in tables.iter() {
         let name = &table.name;
@@ -225,8 +246,9 @@ pub fn check_table_names(rules: &TierRules, tables: &[&Name]) -> Result<()> {
     for (option, table) in aged.chain(kept) {
         if !tables.iter().any(|name| *name == table) {
             return Err(Error::input(format!(
-                "{option}: the mirror has no table {table}, only {}. The mirror remembers this \
-                 option, so give another value, or {option} := NULL",
+                "{option}: the mirror has no table {table}, only {}. A view must have partition_by, \
+                 and exist or be in the configuration. The mirror remembers this option, so give \
+                 another value, or {option} := NULL",
                 Name::join(tables.iter().copied(), ", ")
             )));
         }

@@ -22,7 +22,7 @@ pub const KEY_COLUMN: &str = "_maniac_key";
 ///
 /// The *inputs* are the source columns, under the names by which expressions refer to them. The
 /// *outputs*, or output columns, are those that the table has in the mirror.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Projection {
     /// The names by which expressions refer to the source columns, in source order.
     pub inputs: Vec<Name>,

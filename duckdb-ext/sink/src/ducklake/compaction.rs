@@ -44,6 +44,8 @@ pub(crate) enum Compaction {
     /// The paths of a base file and of its deltas. Only delta rows within the base file's range of
     /// the first sort column are included.
     Around(String, Vec<String>),
+    /// A file whose rows that meet this condition are written apart from the others.
+    Split(DataFile, Sql),
 }
 
 impl Compaction {
@@ -56,7 +58,7 @@ impl Compaction {
         match self {
             Compaction::Keys(_, files) => *files as u64,
             Compaction::Files(files) => files.len() as u64,
-            Compaction::Around(..) => 1,
+            Compaction::Around(..) | Compaction::Split(..) => 1,
         }
     }
 }

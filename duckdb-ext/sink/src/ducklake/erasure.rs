@@ -80,7 +80,8 @@ pub(super) fn rewrite(
         session, target, ..
     } = &lake.connection;
     let with_dropped_columns = files_with_dropped_columns(&lake.connection)?;
-    let files = current_files(session, target, tables, &Pairs::default())?;
+    let described = Vec::from_iter(tables.iter().map(|table| &**table));
+    let files = current_files(session, target, &described, &Pairs::default())?;
     let sizes = FileSizes::read(&lake.connection)?;
 
     let mut count = 0;

@@ -8,7 +8,7 @@ use crate::Target;
 use crate::tiered::DataFile;
 use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::Result;
-use maniac_model::schema::{MirrorTable, Pairs, Tables};
+use maniac_model::schema::{MirrorTable, Pairs};
 use maniac_model::sql::{Joined, Name, Sql, literal, sql};
 
 /// The data files of a mirror's tables.
@@ -30,7 +30,7 @@ impl CatalogFiles {
     pub fn read(
         session: &Session,
         target: &Target,
-        tables: &Tables,
+        tables: &[&MirrorTable],
         age_column: &Pairs,
         from_id: i64,
     ) -> Result<CatalogFiles> {
@@ -75,7 +75,7 @@ pub(crate) fn own_tables(target: &Target) -> Sql {
 pub(crate) fn current_files(
     session: &Session,
     target: &Target,
-    tables: &Tables,
+    tables: &[&MirrorTable],
     age_column: &Pairs,
 ) -> Result<HashMap<Name, Vec<DataFile>>> {
     let catalog = target.metadata();

@@ -22,7 +22,8 @@ use super::metadata::MetadataWriter;
 use super::reinsert::CompactedTable;
 use super::settings;
 use super::statistics;
-use crate::tiered::{DataFile, TierLink};
+use crate::ranges::Ranges;
+use crate::tiered::{DataFile, TierLink, time_column, time_within};
 use crate::{
     Connection, MaintenanceRequest, MaintenanceSettings, MaintenanceStep, StepReport, state,
 };
@@ -89,8 +90,18 @@ impl MaintenanceState {
     }
 }
 
-/// Runs the requested steps of maintenance. `views` names the auxiliary tables to compact, and
-/// `version` is the applied version, with which new snapshots are labelled.
+/// The tables that a mirror maintains.
+pub struct MaintainedTables<'t> {
+    /// The mirrored tables.
+    pub tables: &'t Tables,
+    /// The partitioned views, which age as tables do.
+    pub views: &'t [MirrorTable],
+    /// The names of all other tables, and of those views.
+    pub others: &'t [Name],
+}
+
+/// Runs the requested steps of maintenance. `version` is the applied version, with which new
+/// snapshots are labelled.
 pub(crate) fn run(
     lake: &mut LakeConnection,
     MaintenanceState {
@@ -101,7 +112,11 @@ pub(crate) fn run(
     }: &mut MaintenanceState,
     request: &MaintenanceRequest,
     settings: MaintenanceSettings,
-    (tables, views): (&Tables, &[Name]),
+    MaintainedTables {
+        tables,
+        views,
+        others,
+    }: MaintainedTables<'_>,
     version: Version,
 ) -> Result<Vec<StepReport>> {
     // `deleting_batches` counts the batches that have deleted rows since the last rewrite.
@@ -114,7 +129,7 @@ pub(crate) fn run(
     let auxiliary_tables = OWN_TABLES
         .iter()
         .map(|table| table.into())
-        .chain(views.iter().cloned())
+        .chain(others.iter().cloned())
         .collect();
 
     let mut run = MaintenanceRun {
@@ -124,6 +139,7 @@ pub(crate) fn run(
         request,
         settings,
         tables,
+        views,
         auxiliary_tables,
         version,
         reports: Vec::new(),
@@ -159,6 +175,7 @@ struct MaintenanceRun<'r> {
     request: &'r MaintenanceRequest,
     settings: MaintenanceSettings,
     tables: &'r Tables,
+    views: &'r [MirrorTable],
     /// The metadata tables and auxiliary tables, such as those of materialized views.
     auxiliary_tables: Vec<Name>,
     version: Version,
@@ -167,7 +184,7 @@ struct MaintenanceRun<'r> {
     is_starved: bool,
 }
 
-impl MaintenanceRun<'_> {
+impl<'r> MaintenanceRun<'r> {
     /// Runs `work` for each item, and returns the first error. It continues after an error, unless
     /// the lake itself cannot be verified.
     fn try_all<T>(
@@ -256,7 +273,10 @@ impl MaintenanceRun<'_> {
 
             let rules = run.link.map(TierLink::rules);
             let rules = rules.as_deref();
-            let compacted = describe_table(name, table, rules, sizes.of(name));
+            let mut compacted = describe_table(name, table, rules, sizes.of(name));
+            if let Some(view) = run.views.iter().find(|view| view.name == *name) {
+                compacted.key = key_of(view).map(ident);
+            }
             for compaction in plan_compactions(step, rules, table, files, compacted.file_bytes) {
                 if !run.request.dry_run {
                     compacted.compact(run.lake, &compaction, run.version)?;
@@ -292,8 +312,11 @@ impl MaintenanceRun<'_> {
         };
         let is_due = |file: &&DataFile| !file.is_in(directory) && is_old(file);
 
-        let files = self.current_files()?;
-        for table in self.tables.iter() {
+        let mut files = self.current_files()?;
+        if !self.request.dry_run && self.split_by_age(&files, &rules, cutoff_ms, *age)? {
+            files = self.current_files()?;
+        }
+        for table in self.aged_tables() {
             let due: Vec<&DataFile> = files
                 .get(&table.name)
                 .into_iter()
@@ -311,6 +334,53 @@ impl MaintenanceRun<'_> {
         Ok(())
     }
 
+    /// Separates the old rows of each warm file in which recent ones have held them back for a
+    /// quarter of `age`, as after an import. Returns true if there was such a file.
+    fn split_by_age(
+        &mut self,
+        files: &HashMap<Name, Vec<DataFile>>,
+        rules: &TierRules,
+        cutoff_ms: i64,
+        age: Duration,
+    ) -> Result<bool> {
+        let overdue_ms = cutoff_ms - age.as_millis() as i64 / 4;
+        let is_mixed = |file: &&DataFile| {
+            let spans = |(oldest, newest)| oldest <= overdue_ms && newest > cutoff_ms;
+            !file.is_cold() && file.times.is_some_and(spans)
+        };
+        let mut has_split = false;
+        for table in self.aged_tables() {
+            let column = rules.age_column.get(&table.name);
+            let Some(time) = column.and_then(|column| time_column(table, column)) else {
+                continue;
+            };
+            let (column, data_type) = &table.output_columns()[time];
+            let is_old = time_within(&Ranges::up_to(Some(cutoff_ms)), &ident(column), data_type);
+            for file in files
+                .get(&table.name)
+                .into_iter()
+                .flatten()
+                .filter(is_mixed)
+            {
+                let file_bytes = FileSizes::read(&self.lake.connection)?.of(&table.name);
+                let split = Compaction::Split(file.clone(), is_old.clone());
+                describe_table(&table.name, Some(table), Some(rules), file_bytes).compact(
+                    self.lake,
+                    &split,
+                    self.version,
+                )?;
+                has_split = true;
+            }
+        }
+        Ok(has_split)
+    }
+
+    /// Returns the tables and the views whose files may become cold.
+    fn aged_tables(&self) -> Vec<&'r MirrorTable> {
+        let tables = self.tables.iter().map(|table| &**table);
+        tables.chain(self.views).collect()
+    }
+
     /// Returns the current data files with their key and time bounds, by table name.
     fn current_files(&self) -> Result<HashMap<Name, Vec<DataFile>>> {
         let Connection {
@@ -321,7 +391,7 @@ impl MaintenanceRun<'_> {
             Some(rules) => &rules.age_column,
             None => &Pairs::default(),
         };
-        current_files(session, target, self.tables, age_column)
+        current_files(session, target, &self.aged_tables(), age_column)
     }
 
     /// Expires the mirror's old snapshots, apart from those that the views of a tiered mirror read.

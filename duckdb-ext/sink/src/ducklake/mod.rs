@@ -51,6 +51,8 @@ mod vacuum;
 pub use contention::starvation_advice;
 pub use file_pins::FilePins;
 pub use files::CatalogFiles;
+pub(crate) use files::numbers;
+pub use maintenance::MaintainedTables;
 pub use metadata::AUTHOR;
 pub use sink::DuckLakeSink;
 pub use snapshots::{has_new_metadata, newest_own_snapshot, snapshot_at_version};

@@ -52,7 +52,13 @@ impl CompactedTable<'_> {
                 "CREATE OR REPLACE TEMP TABLE {STAGING_TABLE} AS FROM {name} WHERE {condition}"
             ))?;
             let deleted = session.run(&sql!("DELETE FROM {name} WHERE {condition}"))?;
-            let inserted = self.insert_staged(connection, deleted, self.parts(compaction))?;
+            let inserted = match compaction {
+                Compaction::Split(_, is_first) => {
+                    self.insert_where(connection, is_first)?
+                        + self.insert_where(connection, &sql!("({is_first}) IS NOT TRUE"))?
+                }
+                _ => self.insert_staged(connection, deleted, self.parts(compaction))?,
+            };
             session.run(&sql!("DROP TABLE {STAGING_TABLE}"))?;
 
             if deleted != inserted {
@@ -85,11 +91,7 @@ impl CompactedTable<'_> {
         let session = &connection.session;
         let name = connection.target.table(self.name);
         if parts == 1 {
-            let mut statement = sql!("INSERT INTO {name} FROM {STAGING_TABLE}");
-            if !self.order.is_empty() {
-                statement = sql!("{statement} ORDER BY {}", self.order.iter().joined(", "));
-            }
-            return session.run(&statement);
+            return self.insert_where(connection, &Sql::new("true"));
         }
 
         let staged = self.with_pseudocolumns(connection, &Sql::new(STAGING_TABLE));
@@ -102,6 +104,16 @@ impl CompactedTable<'_> {
             ))?;
         }
         Ok(inserted)
+    }
+
+    /// Inserts the staged rows that meet a condition, in order. Returns their number.
+    fn insert_where(&self, connection: &Connection, condition: &Sql) -> Result<u64> {
+        let name = connection.target.table(self.name);
+        let mut statement = sql!("INSERT INTO {name} FROM {STAGING_TABLE} WHERE {condition}");
+        if !self.order.is_empty() {
+            statement = sql!("{statement} ORDER BY {}", self.order.iter().joined(", "));
+        }
+        connection.session.run(&statement)
     }
 
     /// Returns the predicate that selects the rows of a compaction.
@@ -120,6 +132,9 @@ impl CompactedTable<'_> {
                     }
                     _ => is_in,
                 }
+            }
+            (Compaction::Split(file, _), _) => {
+                self.condition(connection, &Compaction::Files(vec![file.clone()]))
             }
             (Compaction::Around(base, deltas), _) => self.is_around(connection, base, deltas),
         }

@@ -14,7 +14,7 @@ use super::compaction::{has_layout, is_by_rowids, order_of_load};
 use super::connection::LakeConnection;
 use super::erasure;
 use super::layout::{self, has_partitions, partitioned_tables};
-use super::maintenance::{self, MaintenanceState};
+use super::maintenance::{self, MaintainedTables, MaintenanceState};
 use super::reuse::{ColumnDefinition, clear_table, has_deletable_rows};
 use super::{process_lock, settings};
 use crate::forking::{OverlayCheck, SharedTables};
@@ -456,7 +456,11 @@ impl DuckLakeSink {
         &mut self,
         request: &MaintenanceRequest,
         settings: MaintenanceSettings,
-        (tables, others): (&Tables, &[Name]),
+        MaintainedTables {
+            tables,
+            views,
+            others,
+        }: MaintainedTables<'_>,
         version: Version,
     ) -> Result<Vec<StepReport>> {
         // An overlay is a view, which has no files. Its deltas are maintained in its place.
@@ -472,7 +476,11 @@ impl DuckLakeSink {
             &mut self.maintenance,
             request,
             settings,
-            (&stored, &others),
+            MaintainedTables {
+                tables: &stored,
+                views,
+                others: &others,
+            },
             version,
         )
     }

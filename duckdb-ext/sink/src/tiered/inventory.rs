@@ -29,6 +29,8 @@ pub struct LakeInventory {
     pub version: Version,
     /// The tables, by lowercase source name.
     pub tables: HashMap<Name, LakeTable>,
+    /// The partitioned views, by their names.
+    pub views: HashMap<Name, LakeTable>,
 }
 
 /// One table in the lake tier.

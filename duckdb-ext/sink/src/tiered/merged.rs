@@ -41,14 +41,17 @@ pub(crate) struct MergedTable {
     /// The suffix of the native tables' names.
     number: i64,
     /// The first key column.
-    key: String,
+    pub(super) key: String,
+    /// True for a [materialized view](super::merged_view).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_view: bool,
     /// Present unless the key is the rowid.
     marked: Option<MarkedKey>,
     columns: Vec<Column>,
     /// The ranges that are read from the lake.
     pub ranges: Ranges,
     /// The table's name in the lake at `snapshot`, whose applied version is `version`.
-    lake_table: String,
+    pub(super) lake_table: String,
     pub snapshot: i64,
     version: u64,
 }
@@ -166,16 +169,13 @@ impl MergedTable {
         }
     }
 
-    /// Switches to the inventory's snapshot, at which the lake's table must have the same columns.
-    /// `changed` lists the keys changed after its version. The tiering key may change only while
-    /// there are no ranges.
-    pub(crate) fn pin(
+    /// Names the inventory's snapshot in the definition, and changes no native table.
+    pub(super) fn point_at(
         &mut self,
-        connection: &Connection,
         table: &MirrorTable,
-        (inventory, lake, tiering_key): (&LakeInventory, &LakeTable, TieringKey),
-        changed: &[i64],
-    ) -> Result<()> {
+        inventory: &LakeInventory,
+        lake: &LakeTable,
+    ) {
         let columns = table
             .output_columns()
             .into_iter()
@@ -189,7 +189,19 @@ impl MergedTable {
         self.lake_table = lake.table.name.to_string();
         self.snapshot = inventory.snapshot;
         self.version = inventory.version.0;
+    }
 
+    /// Switches to the inventory's snapshot, at which the lake's table must have the same columns.
+    /// `changed` lists the keys changed after its version. The tiering key may change only while
+    /// there are no ranges.
+    pub(crate) fn pin(
+        &mut self,
+        connection: &Connection,
+        table: &MirrorTable,
+        (inventory, lake, tiering_key): (&LakeInventory, &LakeTable, TieringKey),
+        changed: &[i64],
+    ) -> Result<()> {
+        self.point_at(table, inventory, lake);
         if let Some(marked) = &mut self.marked {
             marked.time = if let TieringKey::Time(index) = tiering_key {
                 Some(self.columns[index].clone())
@@ -438,7 +450,7 @@ impl MergedTable {
 
     /// Returns the query for the rows in `ranges` that are not in the hot table. `delta` is the
     /// name by which it reads the delta. `counted` is a predicate that counts the reads, or `true`.
-    fn lake_rows_query(
+    pub(super) fn lake_rows_query(
         &self,
         delta: &Sql,
         lake: &Target,
@@ -472,7 +484,7 @@ impl MergedTable {
         )
     }
 
-    fn column_list(&self) -> Sql {
+    pub(super) fn column_list(&self) -> Sql {
         self.columns
             .iter()
             .map(|column| ident(&column.name))

@@ -22,6 +22,7 @@
 //! The hot tier:
 //! - `sink`: applies batches, and moves rows between the tiers
 //! - `merged`: a view that combines native tables with a lake snapshot
+//! - `merged_view` and `view_moves`: the same for materialized views
 //! - `marks`: change tracking for merged tables whose key is not the rowid
 //! - `recent`: the keys that changed after the lake's version
 //!
@@ -36,9 +37,11 @@ mod key;
 mod link;
 mod marks;
 mod merged;
+mod merged_view;
 mod recent;
 mod sink;
 mod temperature;
+mod view_moves;
 
 pub use inventory::{DataFile, LakeInventory, LakeTable};
 pub use key::{TieringKey, time_column, time_in};

@@ -4,7 +4,7 @@
 //! which have.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use maniac_base::Version;
@@ -32,7 +32,7 @@ use maniac_model::sql::{Name, Sql, sql};
 
 /// Says whether a table needs another step of moving rows.
 #[derive(Clone, Copy, PartialEq)]
-enum TierMoveProgress {
+pub(super) enum TierMoveProgress {
     Finished,
     MayHaveMore,
 }
@@ -51,10 +51,10 @@ pub enum LoadSource {
 
 /// The sink for a hot tier. Tables that are not merged with the lake are plain native tables.
 pub struct TieredSink {
-    native: NativeSink,
+    pub(super) native: NativeSink,
     link: Arc<TierLink>,
     /// The merged tables by mirror name. `before` is the value to restore on rollback.
-    merged: Arc<BTreeMap<Name, MergedTable>>,
+    pub(super) merged: Arc<BTreeMap<Name, MergedTable>>,
     before: Arc<BTreeMap<Name, MergedTable>>,
     /// The number of the lake's losses when the pinned snapshots were last found usable.
     checked_at: Option<u64>,
@@ -64,6 +64,9 @@ pub struct TieredSink {
     /// The inventory being applied. `due` has the source names of the tables that may need a move.
     inventory: Option<Arc<LakeInventory>>,
     due: VecDeque<Name>,
+    /// The same for materialized views, which move after the tables.
+    due_views: BTreeSet<Name>,
+    pub(super) lost_views: Vec<Name>,
     /// The merged tables whose hot tables may have many dead rows.
     bloated: HashSet<Name>,
     /// The tables whose keys may collide in the mirror's column types (see `marks`). They stay hot
@@ -90,6 +93,8 @@ impl TieredSink {
             at: Version(0),
             inventory: None,
             due: VecDeque::new(),
+            due_views: BTreeSet::new(),
+            lost_views: Vec::new(),
             bloated: HashSet::new(),
             unmarkable: HashSet::new(),
             load_source: LoadSource::default(),
@@ -122,7 +127,7 @@ impl TieredSink {
 
     /// Stores a merged table and creates its view. Reads are counted only if `source` is given.
     /// That is the table's name in the source.
-    fn create_view(
+    pub(super) fn create_view(
         &mut self,
         name: &Name,
         source: Option<&Name>,
@@ -153,7 +158,7 @@ impl TieredSink {
 
     /// Drops a merged table's view and delta. Returns the name of the remaining hot table. Returns
     /// `None` if the table is not merged.
-    fn unmerge(&mut self, name: &Name) -> Result<Option<Name>> {
+    pub(super) fn unmerge(&mut self, name: &Name) -> Result<Option<Name>> {
         let Some(merged) = Arc::make_mut(&mut self.merged).remove(name) else {
             return Ok(None);
         };
@@ -175,13 +180,33 @@ impl TieredSink {
             self.unmarkable.insert(table.name.clone());
             return Ok(None);
         }
-        // A timestamp in the name makes a collision with a source table unlikely.
-        let number = self
-            .merged
-            .values()
-            .map(|merged| merged.number() + 1)
-            .fold(now_ms(), i64::max);
-        MergedTable::begin(self.native.connection(), table, number).map(Some)
+        MergedTable::begin(self.native.connection(), table, self.next_number()).map(Some)
+    }
+
+    /// Returns the number of a new merged table. A timestamp makes a collision of its names with a
+    /// source table unlikely.
+    pub(super) fn next_number(&self) -> i64 {
+        let numbers = self.merged.values().map(|merged| merged.number() + 1);
+        numbers.fold(now_ms(), i64::max)
+    }
+
+    /// Creates the view of a merged table again, because the lake may be attached under another
+    /// name. Returns false if its snapshot is unusable.
+    fn restore(&mut self, name: &Name, source: Option<&Name>, first_readable: i64) -> bool {
+        let Some(merged) = self.merged.get(name).cloned() else {
+            return true;
+        };
+        let has_all_files = merged.ranges.is_empty() || merged.snapshot >= first_readable;
+        let is_usable = has_all_files
+            && merged.has_valid_snapshot(self.connection(), &self.link.lake)
+            && self.create_view(name, source, merged).is_ok();
+        if !is_usable {
+            tracing::warn!(
+                table = name.as_str(),
+                "the lake snapshot of a tiered table is unusable"
+            );
+        }
+        is_usable
     }
 
     /// Returns the lake's table and the tiering key, if rows may be read from the lake. That
@@ -457,7 +482,11 @@ impl TieredSink {
 }
 
 /// Returns the first slice of `ranges`, or all of them if the table cannot be divided into slices.
-fn first_slice(ranges: Ranges, lake: Option<&LakeTable>, merged: &MergedTable) -> Ranges {
+pub(super) fn first_slice(
+    ranges: Ranges,
+    lake: Option<&LakeTable>,
+    merged: &MergedTable,
+) -> Ranges {
     if merged.tiering_key() != Some(TieringKey::Whole)
         && let Some(lake) = lake
         && let Some(span) = lake.span()
@@ -573,24 +602,16 @@ impl SinkOperations for TieredSink {
         // The inventory may describe a snapshot that is lost, so its moves are abandoned.
         self.inventory = None;
         self.due.clear();
+        self.due_views.clear();
         for table in tables.iter() {
-            let Some(merged) = self.merged.get(&table.name).cloned() else {
-                continue;
-            };
-            let has_all_files = merged.ranges.is_empty() || merged.snapshot >= first_readable;
-            let is_usable =
-                has_all_files && merged.has_valid_snapshot(self.connection(), &self.link.lake);
-            // Recreate the view, because the lake may now be attached under another name.
-            if !is_usable
-                || self
-                    .create_view(&table.name, Some(&table.source), merged)
-                    .is_err()
-            {
-                tracing::warn!(
-                    table = table.name.as_str(),
-                    "the lake snapshot of a tiered table is unusable"
-                );
+            if !self.restore(&table.name, Some(&table.source), first_readable) {
                 drift.insert(table.source.clone());
+            }
+        }
+        let merged = self.merged.clone();
+        for (name, _) in merged.iter().filter(|(_, merged)| merged.is_view) {
+            if !self.restore(name, None, first_readable) {
+                self.lost_views.push(name.clone());
             }
         }
         // After drift, no check is recorded, so that the next call checks the repaired tables.
@@ -811,18 +832,20 @@ impl TieredSink {
 
     /// Returns true if `make_tier_move` may have work to do for a mirror at `version`.
     pub fn has_tier_move(&self, version: Version) -> bool {
-        !self.has_unchecked_loss()
-            && (!self.due.is_empty() || self.new_inventory(version).is_some())
+        let is_due = !self.due.is_empty() || !self.due_views.is_empty();
+        !self.has_unchecked_loss() && (is_due || self.new_inventory(version).is_some())
     }
 
     /// Moves at most one slice of one table, in its own transaction. Call it after each batch. A
     /// move that fails may have been committed, so call [`SinkOperations::refresh`] after an error.
+    /// `views` describes the partitioned views.
     ///
     /// # Errors
     /// Fails if the lake or the source cannot be read, or if the transaction fails.
     pub fn make_tier_move(
         &mut self,
         tables: &Tables,
+        views: impl FnOnce() -> Vec<MirrorTable>,
         source: &dyn Source,
         version: Version,
     ) -> Result<()> {
@@ -843,31 +866,42 @@ impl TieredSink {
                     self.due.push_back(table.source.clone());
                 }
             }
+            self.due_views = self.movable_views(&inventory);
             self.inventory = Some(inventory);
         }
-
-        let Some(source_name) = self.due.pop_front() else {
-            return Ok(());
-        };
-        // The table may have been dropped since it became due.
-        let Some(index) = tables.position(&source_name) else {
-            return Ok(());
-        };
         let Some(inventory) = self.inventory.clone() else {
             return Ok(());
         };
 
+        if let Some(name) = self.due.pop_front() {
+            // The table may have been dropped since it became due.
+            if let Some(index) = tables.position(&name)
+                && self.in_move(|tier| tier.step(&inventory, &tables[index], source, version))?
+            {
+                self.due.push_back(name);
+            }
+        } else if let Some(name) = self.due_views.pop_first() {
+            let view = views().into_iter().find(|view| view.name == name);
+            if self.in_move(|tier| tier.step_view(&inventory, &name, view.as_ref()))? {
+                self.due_views.insert(name);
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs one step in a transaction. Returns true if another may be needed.
+    fn in_move(
+        &mut self,
+        step: impl FnOnce(&mut Self) -> Result<TierMoveProgress>,
+    ) -> Result<bool> {
         self.begin()?;
-        let stepped = self.step(&inventory, &tables[index], source, version);
+        let stepped = step(self);
         let ended = self.end(TransactionEnd::after(&stepped));
         // A move runs DDL, which invalidates the cached plans.
         self.connection().session.forget_plans();
         let progress = stepped?;
         ended?;
-        if progress == TierMoveProgress::MayHaveMore {
-            self.due.push_back(tables[index].source.clone());
-        }
-        Ok(())
+        Ok(progress == TierMoveProgress::MayHaveMore)
     }
 
     /// Returns the names of a merged table's hot table and delta table, or `None` for other tables.

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use maniac_mirror::tiers::check_table_names;
+use maniac_mirror::tiers::{check_table_names, partitioned_views};
 use maniac_mirror::{
     BatchOptions, CopyProgress, InventoryTrigger, Mirror, MirrorOptions, Pipeline,
 };
@@ -67,7 +67,8 @@ impl LakeTier {
         let is_outdated =
             source.tables(pipeline.applier.version()).ok() != Some(source.tables(source.head()?)?);
         if !is_outdated {
-            let names = Vec::from_iter(tables.iter().map(|loaded| &loaded.table));
+            let views = partitioned_views(&pipeline.applier, options);
+            let names = Vec::from_iter(tables.iter().map(|loaded| &loaded.table).chain(&views));
             check_table_names(&link.rules(), &names)?;
         }
 

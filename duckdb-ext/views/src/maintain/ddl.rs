@@ -277,7 +277,7 @@ impl MaterializedViews {
     }
 
     /// Returns true if the requested view already exists, is live and can be read.
-    pub fn is_current(&self, connection: &Connection, request: &ViewRequest<'_>) -> bool {
+    pub fn is_current(&self, sink: &Sink, request: &ViewRequest<'_>) -> bool {
         let has_same_definition = |view: &View| {
             view.is_named(request.name)
                 && *request
@@ -289,7 +289,7 @@ impl MaterializedViews {
         self.list.iter().any(|view| {
             has_same_definition(view)
                 && view.state == ViewState::Live
-                && (view.is_awaiting_rows() || view.is_intact(connection))
+                && (view.is_awaiting_rows() || view.is_intact(sink))
         })
     }
 
@@ -428,7 +428,7 @@ impl MaterializedViews {
         // Only a working view is worth retaining.
         if let Some(retain_as) = retain_as
             && old.state == ViewState::Live
-            && old.is_intact(sink.connection())
+            && old.is_intact(sink)
         {
             old.rename(sink, retain_as)?;
             self.list.push(old);

@@ -50,6 +50,15 @@ impl ViewDefinitions {
             .map(|view| (view.name.as_str(), view.sql.as_str()))
     }
 
+    /// Returns the names of the views with partition keys.
+    pub fn partitioned_names(&self) -> impl Iterator<Item = Name> {
+        let views = self
+            .views
+            .iter()
+            .filter(|view| !view.partition_by.is_empty());
+        views.map(|view| Name::from(&view.name))
+    }
+
     /// Returns true if a view has this definition.
     pub fn contains(&self, request: &ViewRequest<'_>) -> bool {
         let mut views = self.views.iter().cloned().map(View::from_stored);

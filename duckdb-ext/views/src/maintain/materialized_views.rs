@@ -13,6 +13,7 @@ use super::renames::Renames;
 use super::resolver::Resolver;
 use super::view::{ALWAYS, View, ViewState};
 use crate::parse::functions::Functions;
+use crate::partitioned::as_tiered_table;
 use crate::plan::step_plan::substitute_tables;
 use maniac_base::{Backoff, Version};
 use maniac_model::error::{Error, Result};
@@ -177,6 +178,19 @@ impl MaterializedViews {
             names.push(VIEWS_TABLE.into());
         }
         names
+    }
+
+    /// Describes the partitioned views that have their rows, as tables.
+    pub fn partitioned_tables(&self, tables: &Tables) -> Vec<MirrorTable> {
+        let views = self.list.iter().filter(|view| {
+            !view.partition_by.is_empty()
+                && !view.is_shadow_or_old()
+                && view.state == ViewState::Live
+                && view.backing_table == view.name
+        });
+        views
+            .filter_map(|view| Some(as_tiered_table(view.plan.as_ref()?, &view.name, tables)))
+            .collect()
     }
 
     /// Returns true if a view is known to have an index.

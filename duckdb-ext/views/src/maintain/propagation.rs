@@ -274,8 +274,9 @@ impl MaterializedViews {
                 ..all
             };
 
-            // A step that is still being backfilled always applies the delta.
-            if !step.is_stale && step.backfill.is_none() {
+            // A step that is still being backfilled always applies the delta. So does a keyed one,
+            // for which that is a recomputation of the changed keys.
+            if !step.is_stale && step.backfill.is_none() && step.plan.row_key.is_none() {
                 step.is_stale = self.costs.prefers_recomputing(
                     connection,
                     &step.plan,

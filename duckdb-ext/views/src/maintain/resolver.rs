@@ -101,7 +101,7 @@ impl Resolver {
         if !request.partition_by.is_empty() {
             // Add the partition keys, and a step that stores the view's own columns if one is
             // needed.
-            plan = partitioned(&planner, plan, request.partition_by, prefix)?;
+            plan = partitioned(&planner, tables, plan, request.partition_by, prefix)?;
             let is_in_lake = |name: &str| {
                 tables.iter().any(|table| table.name == name)
                     || readable

@@ -138,6 +138,15 @@ impl StepState {
             plan,
         };
         let table = ViewTable::new(session, statements, demand);
+        if plan.row_key.is_some() {
+            let changed = table.replace_keys(sink.as_hot_tier(), changes)?;
+            self.bloat.dead += table.dead_rows.get();
+            self.incremental_updates += 1;
+            self.has_changes = false;
+            self.has_removed = false;
+            return Ok(changed);
+        }
+
         // Once most recomputed rows have differed from the stored ones, the next few updates write
         // them without a comparison.
         let skips_comparison = self.comparisons_to_skip > 0;
@@ -190,8 +199,9 @@ impl StepState {
             name: &self.name,
             plan: &self.plan,
         };
-        // A lake's own maintenance compacts its tables.
-        if target.is_lake() || !self.bloat.is_due(session, || statements.backing_table())? {
+        // A lake's own maintenance compacts its tables, and a hot tier those that read the lake.
+        let is_compacted = target.is_lake() || sink.is_merged(&self.name);
+        if is_compacted || !self.bloat.is_due(session, || statements.backing_table())? {
             return Ok(());
         }
         let rows = statements.sorted(&sql!("FROM {}", statements.backing_table()));

@@ -12,8 +12,9 @@ use crate::plan::statements::{COMPUTED, LOST_EXTREMES, NET, NET_EXPANDED, Statem
 use crate::plan::step_plan::Shape;
 use maniac_duckdb_host::{Row, Session};
 use maniac_model::error::Result;
-use maniac_model::sql::{Sql, sql};
+use maniac_model::sql::{Sql, ident, sql};
 use maniac_sink::KeyFilter;
+use maniac_sink::tiered::TieredSink;
 
 /// With fewer rows, the number of statements determines the cost of an update.
 pub(crate) const MIN_ROWS: u64 = 10_000;
@@ -144,6 +145,30 @@ impl<'v> ViewTable<'v> {
             }
         }
         Ok(different > 0)
+    }
+
+    /// Computes the rows of a [keyed](crate::plan::keyed) step again for the keys in `changes`.
+    pub(crate) fn replace_keys(&self, tier: Option<&TieredSink>, changes: &Sql) -> Result<bool> {
+        let statements = &self.statements;
+        let Some(keys) = AffectedKeys::find_rowids(self.session, changes)? else {
+            return Ok(false);
+        };
+        let positions = statements.plan.keys();
+        let key = ident(&statements.plan.columns[positions[0]].name);
+        self.capturing(&statements.affected_rows(&keys, &positions), || {
+            // The new rows of a view that reads the lake go to its hot table.
+            let hot = match tier {
+                Some(tier) => tier.hide_keys(&statements.name.into(), changes)?,
+                None => None,
+            };
+            let table = hot.unwrap_or_else(|| statements.backing_table());
+            let condition = keys.condition(&[sql!("v.{key}")]);
+            self.delete(&sql!("DELETE FROM {table} AS v WHERE {condition}"))?;
+            let rows = statements.group_rows(&keys);
+            self.session.run(&sql!("INSERT INTO {table} {rows}"))?;
+            Ok(())
+        })?;
+        Ok(true)
     }
 
     /// Runs a DELETE, and counts its rows as dead.

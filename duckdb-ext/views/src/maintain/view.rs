@@ -11,6 +11,7 @@ use crate::plan::step_plan::Class;
 use crate::view_plan::{Mode, ViewPlan};
 use maniac_base::{Backoff, Version};
 use maniac_model::error::{Error, Result};
+use maniac_model::schema::Step;
 use maniac_model::sql::{Name, Sql, ident, sql};
 use maniac_sink::reuse::is_reusable;
 use maniac_sink::{Connection, OldRows, Operation, Sink, Target};
@@ -302,14 +303,13 @@ impl View {
     }
 
     /// Returns false if a user has dropped or replaced the view or its backing table.
-    pub(crate) fn is_intact(&self, connection: &Connection) -> bool {
+    pub(crate) fn is_intact(&self, sink: &Sink) -> bool {
+        let connection = sink.connection();
         let Connection {
             session, target, ..
         } = connection;
         // If the rows are in another table, the view's own name must still be a SQL view.
-        self.tables()
-            .iter()
-            .all(|table| connection.has_table(table))
+        self.tables().iter().all(|table| sink.has_table(table))
             && (self.backing_table == self.name || !connection.has_table(&self.name))
             && session
                 .bind(&sql!("FROM {}", target.table(&self.name)))
@@ -362,7 +362,7 @@ impl View {
             .map(|step| (&step.name, &step.table));
         for (name, table) in steps.chain([(&self.name, &self.backing_table)]) {
             let is_kept = own_table == OwnTable::Reused && *table == self.name;
-            if !is_kept && sink.connection().has_table(table) {
+            if !is_kept && sink.has_table(table) {
                 sink.execute(Operation::Drop(table, OldRows::Valid))?;
             }
             let connection = sink.connection();
@@ -483,6 +483,13 @@ impl View {
         let Some(plan) = &self.plan else {
             return Ok(());
         };
+        let is_merged = sink.is_merged(&self.name);
+        if is_merged {
+            sink.execute(Operation::Alter(&Step::RenameTable {
+                from: self.name.clone(),
+                to: name.into(),
+            }))?;
+        }
         let Connection {
             session, target, ..
         } = sink.connection();
@@ -494,7 +501,7 @@ impl View {
             && let Some(step) = self.steps.last_mut()
         {
             step.name = name.into();
-            if stores_rows {
+            if stores_rows && !is_merged {
                 // DuckDB cannot rename a table that has an index.
                 step.index.remove(sink.connection(), &self.backing_table)?;
                 session.run(&sql!(

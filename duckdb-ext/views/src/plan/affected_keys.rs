@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 
-use maniac_duckdb_host::{Executor, TextRow};
+use maniac_duckdb_host::{Executor, Row, TextRow};
 use maniac_model::error::Result;
 use maniac_model::sql::{Joined, Sql, literal, sql};
 use maniac_sink::KeyFilter;
@@ -71,6 +71,8 @@ pub struct AffectedKeys {
     lists: Option<Vec<ValueList>>,
     /// The values of the first column. If set, `pruning` uses it instead of `lists`.
     filter: Option<KeyFilter>,
+    /// The least and the greatest value of the first column, if they are known and not listed.
+    bounds: Option<(i64, i64)>,
     /// Whether some key has a negative net weight, if known.
     pub has_shrunk: Option<bool>,
     /// False if no row has a negative weight.
@@ -85,6 +87,7 @@ impl AffectedKeys {
             types,
             lists: None,
             filter: None,
+            bounds: None,
             has_shrunk: None,
             may_remove: true,
         }
@@ -102,6 +105,20 @@ impl AffectedKeys {
             MAX_LISTED + 1
         ))?;
         Ok(AffectedKeys::of(relation, types, &rows))
+    }
+
+    /// Like `find`, for one BIGINT that is never NULL. The condition for many keys has their range.
+    pub(crate) fn find_rowids(
+        executor: &dyn Executor,
+        relation: &Sql,
+    ) -> Result<Option<AffectedKeys>> {
+        let mut found = AffectedKeys::find(executor, relation, vec![Sql::new("BIGINT")])?;
+        if let Some(keys) = found.as_mut().filter(|keys| keys.lists.is_none()) {
+            let bounds = sql!("SELECT min(r0)::VARCHAR, max(r0)::VARCHAR FROM {relation}");
+            let mut row = Row::from(executor.query(&bounds)?.concat());
+            keys.bounds = Some((row.get()?, row.get()?));
+        }
+        Ok(found)
     }
 
     /// Like `find`, for weighted rows. With few rows, it also sets `has_shrunk` and `may_remove`.
@@ -242,10 +259,14 @@ impl AffectedKeys {
             renamed.collect::<Sql>(),
             self.relation
         );
-        sql!(
+        let exists = sql!(
             "EXISTS (SELECT 1 FROM ({rows}) WHERE {})",
             same(&names, texts)
-        )
+        );
+        match self.bounds {
+            Some((min, max)) => sql!("{} BETWEEN {min} AND {max} AND {exists}", texts[0]),
+            None => exists,
+        }
     }
 }
 

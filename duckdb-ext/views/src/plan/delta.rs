@@ -132,13 +132,23 @@ impl TableDelta<'_> {
     }
 
     /// Returns the statements that put the delta of the join into the table `into`.
-    pub(crate) fn statements(&self, joined: &JoinedRows, into: &Sql, mut fill: Fill) -> Vec<Sql> {
+    pub(crate) fn statements(
+        &self,
+        (plan, joined): (&StepPlan, &JoinedRows),
+        into: &Sql,
+        mut fill: Fill,
+    ) -> Vec<Sql> {
         let mut statements = Vec::new();
         for position in self.positions(joined) {
             let source = &joined.sources[position];
-            let rows = match &source.outer_join {
-                None => self.query(joined, position),
-                Some(outer_join) => {
+            let rows = match (plan.key_in_source(position), &source.outer_join) {
+                // A keyed step needs only the keys whose rows may change.
+                (Some(key), _) => sql!(
+                    "SELECT {key} AS r0, {WEIGHT} AS w FROM {} WHERE {key} IS NOT NULL",
+                    self.delta
+                ),
+                (None, None) => self.query(joined, position),
+                (None, Some(outer_join)) => {
                     let alias = ident(&source.alias);
                     statements.push(self.collect_neighbors(joined, outer_join, &alias));
                     self.left_join_query(joined, position, outer_join, &alias)

@@ -11,6 +11,7 @@ pub(crate) mod column;
 pub(crate) mod delta;
 pub(crate) mod float_sum;
 pub(crate) mod graph;
+pub(crate) mod keyed;
 pub(crate) mod planner;
 mod read_columns;
 pub(crate) mod split;

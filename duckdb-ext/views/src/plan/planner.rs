@@ -116,6 +116,7 @@ impl Planner<'_> {
             joined: Vec::new(),
             shape: Shape::Whole,
             partitions: None,
+            row_key: None,
         };
         Ok(Recomputation { whole, foreign })
     }
@@ -214,6 +215,21 @@ impl Planner<'_> {
         };
 
         // The aggregates are not additive, so the groups with changed rows are recomputed.
+        let (row, clauses) = self.group_clauses(&select, keys)?;
+        let shape = Shape::Groups {
+            columns: self.expressions(listed)?,
+            clauses,
+            keys: keys.clone(),
+        };
+        strategy(&reason, vec![joined_of(&select, row)], shape)
+    }
+
+    /// Returns the expressions of the group keys, and the clauses GROUP BY and HAVING.
+    pub(super) fn group_clauses(
+        &self,
+        select: &Select,
+        keys: &[usize],
+    ) -> PlanResult<(Vec<Sql>, Sql)> {
         let row = self.expressions(keys.iter().map(|index| &select.items[*index].tree))?;
         // GROUP BY would read a bare number as a column position, so wrap one in a cast.
         let cast = |text: &Sql| {
@@ -231,12 +247,7 @@ impl Planner<'_> {
         if let Some(having) = &select.having {
             clauses.push(sql!(" HAVING {}", self.parser.expression(having)?));
         }
-        let shape = Shape::Groups {
-            columns: self.expressions(listed)?,
-            clauses,
-            keys: keys.clone(),
-        };
-        strategy(&reason, vec![joined_of(&select, row)], shape)
+        Ok((row, clauses))
     }
 
     /// Plans a union of ungrouped SELECTs, each of which contributes its own joined rows.
@@ -278,7 +289,7 @@ impl Planner<'_> {
 
     /// Analyzes a SELECT. LEFT JOIN keys are cast to the type in which the join compares them,
     /// because '1' and '01' may match the same number.
-    fn select(&self, node: &Query, columns: &[Column]) -> PlanResult<Select> {
+    pub(super) fn select(&self, node: &Query, columns: &[Column]) -> PlanResult<Select> {
         let mut select = select::read(
             self.parser,
             self.functions,
@@ -440,7 +451,7 @@ impl Planner<'_> {
         )
     }
 
-    fn expressions<'t>(
+    pub(super) fn expressions<'t>(
         &self,
         trees: impl Iterator<Item = &'t Expression>,
     ) -> Result<Vec<Sql>, Error> {
@@ -448,7 +459,7 @@ impl Planner<'_> {
     }
 
     /// Returns the columns of the joined rows. They end with the weight, for which 1 stands in.
-    fn describe_joined(&self, joined: &JoinedRows) -> Result<Vec<Column>, Error> {
+    pub(super) fn describe_joined(&self, joined: &JoinedRows) -> Result<Vec<Column>, Error> {
         self.describe(&joined.select(
             &joined.columns("1"),
             &|index| self.from(&joined.sources[index].table),
@@ -543,7 +554,7 @@ fn columns_of(
     Ok(columns)
 }
 
-fn joined_of(select: &Select, row: Vec<Sql>) -> JoinedRows {
+pub(super) fn joined_of(select: &Select, row: Vec<Sql>) -> JoinedRows {
     JoinedRows {
         sources: select.sources.clone(),
         from: select.from.clone(),

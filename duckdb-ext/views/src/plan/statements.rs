@@ -136,7 +136,7 @@ impl Statements<'_> {
             } else {
                 Fill::Append
             };
-            statements.extend(changed.statements(joined, changes, fill));
+            statements.extend(changed.statements((self.plan, joined), changes, fill));
         }
         statements
     }
@@ -269,7 +269,17 @@ impl Statements<'_> {
                 },
                 [joined],
             ) => {
-                let current = |index: usize| self.target.table(&joined.sources[index].table);
+                let current = |index: usize| {
+                    let table = self.target.table(&joined.sources[index].table);
+                    match self.plan.key_in_source(index) {
+                        // DuckDB does not carry a list of keys across a join.
+                        Some(key) if index > 0 => {
+                            let condition = affected.condition(&[sql!("v.{key}")]);
+                            sql!("(FROM {table} AS v WHERE {condition})")
+                        }
+                        _ => table,
+                    }
+                };
                 let select = joined.select(
                     &columns.iter().joined(", "),
                     &current,

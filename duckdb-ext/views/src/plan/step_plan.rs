@@ -12,6 +12,7 @@
 
 use super::aggregation::Aggregation;
 use super::column::{Column, null_row, stored_type};
+use super::keyed::RowKey;
 use crate::parse::from_item::{FromItem, Relation, Size};
 use crate::parse::select::PLACEHOLDER;
 use maniac_duckdb_host::Release;
@@ -127,6 +128,8 @@ pub struct StepPlan {
     pub shape: Shape,
     /// The list of partition keys, which applies in a lake.
     pub partitions: Option<Sql>,
+    /// Present in a [keyed](super::keyed) step, whose shape is `Groups` by that key.
+    pub row_key: Option<RowKey>,
 }
 
 /// Replaces each numbered `PLACEHOLDER` with the result of `table`.
@@ -280,6 +283,11 @@ impl StepPlan {
     pub(crate) fn has_varying_average(&self) -> bool {
         let query = self.query.to_lowercase();
         Release::DUCKDB_2.is_reached() && (query.contains("avg(") || query.contains("mean("))
+    }
+
+    /// Returns the column of a keyed step's source that equals the key, if there is one.
+    pub(crate) fn key_in_source(&self, index: usize) -> Option<&Sql> {
+        self.row_key.as_ref()?.in_sources[index].as_ref()
     }
 
     /// Returns the indexes of the group columns, or of all columns if the view is not grouped.
