@@ -15,7 +15,7 @@ work=$PWD/target/bench out=bench/results build=release failed=
 [ "${MANIAC_BENCH_SCALE:-1}" = 1 ] || out=$work/quick
 [ $# -gt 0 ] || set -- pipeline pipeline_1_5 analytics analytics_1_5 instants \
     shapes commits speedtest1 follow large_file running_costs cold_reads \
-    reports regions tpc_views merges migrations temporary_branches deployment replicas
+    reports regions tpc_views merges migrations temporary_branches deployment replicas facts
 mkdir -p "$out" "$work"
 make --no-print-directory setup-bench $build
 

@@ -24,8 +24,10 @@ use maniac_duckdb_host::{
 use maniac_mirror::Mirror;
 use maniac_mirror::stored::{Directory, Listing};
 use maniac_mirror::tenants::TenantSet;
+use maniac_model::config::Config;
 use maniac_model::error::{DatabaseCause, Error, Result};
 use maniac_model::source::Source;
+use maniac_model::sql::Name;
 use parking_lot::{Condvar, Mutex};
 
 use crate::servers::{RouteServers, Servers};
@@ -47,6 +49,13 @@ const REAPER_TIMEOUT: Duration = Duration::from_millis(20);
 /// How long a store that a query has read stays open for the next one.
 const KEEP_OPEN: Duration = Duration::from_secs(5);
 
+/// The configuration file of the mirror that `maniac serve` runs in this instance.
+pub(crate) struct Declaration {
+    pub mirror: Name,
+    pub path: String,
+    pub config: Config,
+}
+
 /// The extension's connections and attached mirrors in one database instance.
 ///
 /// `mirrors` is keyed by lower-case name. Its lock and that of `last_read` are never held together,
@@ -63,6 +72,7 @@ pub(crate) struct Instance {
     parked_workers: WorkersHeld,
     /// The Rust values that the extension's own statements refer to by number.
     pub handles: Arc<HandleRegistry>,
+    pub declaration: Mutex<Option<Arc<Declaration>>>,
     pub servers: Servers,
     pub route_servers: RouteServers,
     /// Knows where mirrors are stored, also those that do not run.
@@ -97,6 +107,31 @@ impl Context for Instance {
 }
 
 impl Instance {
+    /// Refuses a call that would change a table or a view that a served mirror's file declares.
+    /// `keeps` returns true if the call asks for what the file has.
+    pub(crate) fn check_undeclared(
+        &self,
+        mirror: &Mirror,
+        name: &str,
+        keeps: impl FnOnce(&Config) -> bool,
+    ) -> Result<()> {
+        match self.declaration_of(&mirror.name) {
+            Some(file) if file.config.declares(name) && !keeps(&file.config) => {
+                Err(Error::input(format!(
+                    "{} declares {name}: change it there, and reload the service with SIGHUP",
+                    file.path
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the file of a mirror, if that is served.
+    pub(crate) fn declaration_of(&self, mirror: &Name) -> Option<Arc<Declaration>> {
+        let declaration = self.declaration.lock().clone();
+        declaration.filter(|declaration| declaration.mirror == *mirror)
+    }
+
     /// Takes ownership of the extension's connections, and starts the reaper thread.
     pub(crate) fn start(
         mut sessions: Vec<Session>,
@@ -111,6 +146,7 @@ impl Instance {
             sessions: Arc::new(Sessions::new(sessions)),
             mirrors: Mutex::default(),
             tenant_sets: Mutex::default(),
+            declaration: Mutex::default(),
             last_read: Mutex::default(),
             parked_workers: WorkersHeld::default(),
             handles,

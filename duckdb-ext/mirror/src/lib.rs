@@ -76,6 +76,7 @@ pub use applier::Applier;
 pub use attach::call;
 pub use attach::named_tables::check_selected;
 pub use attach::overlay::{ForkTables, ForkedMirror};
+pub use attach::predecessor::stored_mappings;
 pub use attach::run::attach;
 pub use attach::summary::MirrorSummary;
 pub use audit::verify::{Verified, check_tables, restart_corrected, verify};

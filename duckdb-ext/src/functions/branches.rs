@@ -14,7 +14,7 @@ use crate::instance::Instance;
 
 pub(crate) static BRANCH_DIFF: QueryFunction<Instance> = QueryFunction {
     name: "maniac_branch_diff",
-    description: "Compares a table in the mirrors of two branches.",
+    description: "Compares a table or a materialized view in the mirrors of two branches.",
     parameters: &[
         Parameter::Positional("from_mirror", Kind::Text),
         Parameter::Positional("to_mirror", Kind::Text),

@@ -33,7 +33,7 @@ use serde_json::{Value, json};
 
 use super::monitor::InstanceObserver;
 use super::wait_options::WaitOptions;
-use super::{access, query_output, tenants};
+use super::{access, declaration, query_output, tenants};
 use crate::instance::Instance;
 
 const CHUNK_BYTES: usize = 256 << 10;
@@ -158,6 +158,9 @@ impl CommandServer {
                     lacks_credentials,
                     tiers
                 })
+            }
+            Command::Declare { mirror, path, text } => {
+                declaration::declare(&instance, mirror.into(), path, &text)?.into()
             }
             Command::Storage => json!(self.observer.storage()),
             Command::Execute(sql) => {

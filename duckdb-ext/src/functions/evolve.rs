@@ -57,7 +57,7 @@ pub(crate) static STATUS: Function<Instance> = Function {
     start: status,
 };
 
-const DEFAULT_ROLLBACK_WINDOW: Duration = Duration::from_secs(3600);
+pub(super) const DEFAULT_ROLLBACK_WINDOW: Duration = Duration::from_secs(3600);
 /// How often `wait := true` polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -72,6 +72,7 @@ fn evolve(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let statuses = match args.text("query") {
         None if refresh.is_none() => {
             let (mirror, table, mapping) = mapping_request(instance, args)?;
+            instance.check_undeclared(&mirror, &table, |_| false)?;
             change(&mirror, move |pipeline| {
                 pipeline
                     .evolver
@@ -81,6 +82,7 @@ fn evolve(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         Some(sql) if !has_table_options(args)? => {
             let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
             let name = args.text_at(1, "the view's name")?;
+            instance.check_undeclared(&mirror, &name, |_| false)?;
             let functions = functions(instance)?;
             change(&mirror, move |pipeline| {
                 let request = ViewRequest {
@@ -105,6 +107,7 @@ fn evolve(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 fn roll_back(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
     let table = args.text_at(1, "the table's name in the source")?;
+    instance.check_undeclared(&mirror, &table, |_| false)?;
     let statuses = change(&mirror, move |pipeline| {
         pipeline.evolver.roll_back(&mut pipeline.applier, &table)
     })?;
@@ -112,7 +115,7 @@ fn roll_back(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 }
 
 /// Starts or ends an evolution, and returns the statuses as they are right afterwards.
-fn change(
+pub(super) fn change(
     mirror: &Mirror,
     work: impl FnOnce(&mut Pipeline) -> Result<()> + Send + 'static,
 ) -> Result<Vec<EvolutionStatus>> {
@@ -124,10 +127,14 @@ fn change(
     })
 }
 
-/// With `wait`, it returns when no shadow is being built any more, or the mirror no longer
-/// advances.
 fn status(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, "the mirror's name")?)?;
+    wait_for_evolutions(&mirror, args.flag("wait")).map(rows)
+}
+
+/// With `waits`, it returns when no shadow is being built any more, or the mirror no longer
+/// advances.
+pub(super) fn wait_for_evolutions(mirror: &Mirror, waits: bool) -> Result<Vec<EvolutionStatus>> {
     loop {
         let statuses = mirror.with_pipeline(|pipeline| Ok(statuses_of(pipeline)))?;
         // A swap is a change of the definition, and so is not done until a tier's lake has it.
@@ -135,7 +142,7 @@ fn status(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
             .iter()
             .any(|status| status.evolution.exchanged.is_some())
         {
-            commit_definition(&mirror)?;
+            commit_definition(mirror)?;
         }
         let is_running = matches!(
             mirror.report().state,
@@ -144,8 +151,8 @@ fn status(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         let is_building = statuses
             .iter()
             .any(|status| status.evolution.stage == Stage::Building);
-        if !args.flag("wait") || !is_running || !is_building {
-            return Ok(rows(statuses));
+        if !waits || !is_running || !is_building {
+            return Ok(statuses);
         }
         std::thread::sleep(POLL_INTERVAL);
     }

@@ -129,6 +129,19 @@ pub(crate) fn wait_for_schema(mirror: &Mirror, head: Version) {
 /// Replaces the whole mapping. A call without options removes it.
 fn map(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let (mirror, table, mapping) = mapping_request(instance, args)?;
+    instance.check_undeclared(&mirror, &table, |config| {
+        config.tables.get(&table) == Some(&mapping)
+    })?;
+    let (reloaded, version) = replace_mapping(&mirror, table, mapping)?;
+    Ok(rows(&mirror, reloaded, version))
+}
+
+/// Gives a table another mapping, and returns the reloaded tables and their version.
+pub(super) fn replace_mapping(
+    mirror: &Arc<Mirror>,
+    table: Name,
+    mapping: Mapping,
+) -> Result<(Vec<LoadedTable>, Version)> {
     let source = mirror.source.clone();
     let change = move |applier: &mut Applier, progress: LoadObserver| {
         // These checks run on the mirror's thread, so that nothing changes between them and the
@@ -138,8 +151,7 @@ fn map(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         applier.check_alias(&table, &mapping)?;
         applier.map_table(&table, mapping, progress)
     };
-    let (reloaded, version) = change_definition(&mirror, || configure(&mirror, change))?;
-    Ok(rows(&mirror, reloaded, version))
+    change_definition(mirror, || configure(mirror, change))
 }
 
 /// Reconfigures a mirror between two batches. Returns the reloaded tables and their version.

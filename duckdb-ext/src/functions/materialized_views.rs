@@ -125,6 +125,7 @@ fn view(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         deferred: args.flag("deferred"),
         partition_by: args.texts("partition_by"),
     };
+    instance.check_undeclared(&mirror, &name, |file| file.view(&name) == Some(&config))?;
 
     let view = change_definition(&mirror, || make_view(instance, &mirror, &name, &config))?;
     let view = wait_while(&mirror, view, |view| view.is_awaiting_rows)?;
@@ -321,6 +322,7 @@ fn check(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
 fn drop_view(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
     let mirror = instance.mirror(&args.text_at(0, MIRROR)?)?;
     let name = args.text_at(1, VIEW_NAME)?;
+    instance.check_undeclared(&mirror, &name, |_| false)?;
     let view_name = Name::from(&name);
     // The worker may be computing this very view, so interrupt that instead of waiting for it.
     let remove =

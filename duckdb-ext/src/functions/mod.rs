@@ -9,6 +9,7 @@ mod command_socket;
 mod config;
 mod control;
 mod copy;
+mod declaration;
 mod erase;
 mod evolve;
 mod fill;

@@ -280,14 +280,23 @@ impl ViewPlan {
 
     /// Describes the view as an input of other views.
     pub(crate) fn as_table(&self, name: &str) -> MirrorTable {
-        let table = self.named().as_table(name);
-        let key = self
+        MirrorTable {
+            key: self.key(),
+            ..self.named().as_table(name)
+        }
+    }
+
+    fn key(&self) -> Vec<usize> {
+        let projected = self
             .projected_graph()
             .and_then(|graph| graph.projection.key.clone());
-        MirrorTable {
-            key: key.unwrap_or_else(|| table.key.clone()),
-            ..table
-        }
+        projected.unwrap_or_else(|| self.named().delta_keys())
+    }
+
+    /// Returns the names of the columns that identify a row.
+    pub(crate) fn key_columns(&self) -> Vec<Name> {
+        let name = |index: usize| self.definition.columns[index].name.clone();
+        self.key().into_iter().map(name).collect()
     }
 
     /// Describes the view to the planner of other views.

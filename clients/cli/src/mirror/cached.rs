@@ -11,6 +11,7 @@ use super::duckdb::{DuckDb, find_program};
 use super::files::{
     create_private, database_name, default_name, directory_of, is_encrypted, resolved,
 };
+use super::inherited::Inherited;
 use super::progress::with_progress;
 use super::socket::POLL_INTERVAL;
 use super::sql::call;
@@ -32,6 +33,7 @@ const COMPARE_AT_ATTACH: &str = "MANIAC_COMPARE_AT_ATTACH";
 pub(crate) struct Options<'o> {
     pub time_zone: Option<&'o str>,
     pub on_mismatch: Option<&'o str>,
+    pub inherited: Option<&'o Inherited>,
 }
 
 /// What a cache is opened for.
@@ -47,10 +49,15 @@ enum Purpose<'p> {
 impl Purpose<'_> {
     /// Returns the start of the database's name. Each choice of options has a cache of its own.
     fn prefix(self) -> String {
-        let mut parts = vec![PREFIX];
+        let mut parts = vec![PREFIX.to_owned()];
         if let Purpose::Query(options) = self {
-            parts.extend(options.time_zone);
-            parts.extend(options.on_mismatch);
+            parts.extend(options.time_zone.map(str::to_owned));
+            parts.extend(options.on_mismatch.map(str::to_owned));
+            parts.extend(
+                options
+                    .inherited
+                    .map(|config| format!("{:x}", config.checksum)),
+            );
         }
         parts.join("_")
     }
@@ -202,6 +209,7 @@ fn attach(cache: Option<&Cache>, label: &Label, purpose: Purpose<'_>) -> Result<
         Purpose::Query(chosen) => {
             options["time_zone"] = chosen.time_zone.into();
             options["on_mismatch"] = chosen.on_mismatch.into();
+            options["config"] = chosen.inherited.map(|config| &*config.text).into();
             options["wait"] = false.into();
         }
         Purpose::Verification => {

@@ -13,6 +13,7 @@ pub(crate) mod client;
 pub(crate) mod duckdb;
 pub(crate) mod files;
 mod fingerprint;
+mod inherited;
 mod progress;
 mod quack;
 mod query;

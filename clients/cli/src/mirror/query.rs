@@ -16,6 +16,7 @@ use sqlite_maniac::{default_store, store_of};
 use super::cached;
 use super::client::{Mirror, served};
 use super::duckdb::find_program;
+use super::inherited::Inherited;
 use super::progress::with_progress;
 use super::serving_lock::{Serving, ServingLock};
 use super::socket::POLL_INTERVAL;
@@ -26,6 +27,7 @@ use crate::output::service_log::log;
 use crate::output::text;
 use crate::signals;
 
+const MAIN: &str = "main";
 /// A query waits this long for a served mirror whose process is starting.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -153,7 +155,11 @@ fn find_served(args: &Query, branch: &str) -> Result<Option<Mirror>> {
 fn open(context: &Context, args: &Query, sql: &str) -> Result<Mirror> {
     let path = &args.store;
     let branch = &source_name(path)?.branch_or(args.branch.as_deref());
-    let Some(mirror) = find_served(args, branch)? else {
+    let mut found = find_served(args, branch)?;
+    if found.is_none() && args.mirror.is_none() && branch != MAIN {
+        found = find_served(args, MAIN)?;
+    }
+    let Some(mirror) = found else {
         if let Some(name) = &args.mirror {
             let message = format!(
                 "no service of this user runs a mirror {name} of {}: see its log",
@@ -161,12 +167,25 @@ fn open(context: &Context, args: &Query, sql: &str) -> Result<Mirror> {
             );
             return Err(Failure::new(Kind::NotFound, message));
         }
-        return open_own(context, args, branch, sql);
+        return open_own(context, args, branch, sql, None);
     };
     if args.time_zone.is_some() || args.on_mismatch.is_some() {
         let message = "a served mirror has the options of its configuration: leave --time-zone and \
                        --on-mismatch out, or add --unserved";
         return Err(Failure::new(FailureKind::Usage, message));
+    }
+    // Another branch is read from a cache that has the served mirror's mappings and views.
+    if args.mirror.is_none() && mirror.branch() != branch {
+        let inherited = Inherited::read(&mirror, sql)?;
+        return open_own(context, args, branch, sql, Some(&inherited)).map_err(|mut failure| {
+            if failure.is(Kind::Input) {
+                failure.message += &format!(
+                    ". To query without the mappings and views of {}, use --unserved",
+                    mirror.name()
+                );
+            }
+            failure
+        });
     }
     if args.no_wait {
         return Ok(mirror);
@@ -185,7 +204,13 @@ fn open(context: &Context, args: &Query, sql: &str) -> Result<Mirror> {
 }
 
 /// Starts this command's own mirror. A plain file gets a store if it has none.
-fn open_own(context: &Context, args: &Query, branch: &str, sql: &str) -> Result<Mirror> {
+fn open_own(
+    context: &Context,
+    args: &Query,
+    branch: &str,
+    sql: &str,
+    inherited: Option<&Inherited>,
+) -> Result<Mirror> {
     // Without DuckDB the query cannot run, so fail before a store is created.
     find_program()?;
     let path = &args.store;
@@ -202,6 +227,7 @@ fn open_own(context: &Context, args: &Query, branch: &str, sql: &str) -> Result<
     let options = cached::Options {
         time_zone: args.time_zone.as_deref(),
         on_mismatch: args.on_mismatch.as_deref(),
+        inherited,
     };
     let mirror = cached::open(context, &store, branch, options)?;
     mirror.wait_for(Some(sql), args.allow_stale)?;

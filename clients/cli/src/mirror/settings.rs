@@ -147,6 +147,11 @@ impl MirrorSettings {
         self.branch.as_deref().unwrap_or("main")
     }
 
+    /// Returns the content of `config`, unless that belongs to a set of tenants.
+    pub(crate) fn declared_text(&self) -> Option<&String> {
+        self.config_text.as_ref().filter(|_| !self.has_tenants)
+    }
+
     pub(crate) fn is_local(&self) -> bool {
         !is_url(&self.store.to_string_lossy())
     }

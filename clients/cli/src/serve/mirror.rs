@@ -14,7 +14,7 @@ use maniac_status::{MirrorRow, ReportedState, StatusReply, StorageRow, TierRow};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::supervisor::Supervised;
+use super::supervisor::{Revision, Supervised};
 use crate::context::{Context, is_url, utf8};
 use crate::failure::{Failure, FailureKind, Result, at_path};
 use crate::mirror::client::Label;
@@ -60,6 +60,8 @@ pub(crate) struct MirrorService {
     serving_lock: Option<ServingLock>,
     /// True once a process has attached the mirror with the service's settings.
     has_attached: bool,
+    /// The text of `config` after a reload.
+    revision: Revision,
 }
 
 impl MirrorService {
@@ -72,7 +74,10 @@ impl MirrorService {
             state: Mutex::default(),
         });
         let log = ProblemLog::new(context, format!("mirror {}", settings.name));
+        let revision = Revision::default();
+        revision.replace(settings.declared_text().cloned());
         MirrorService {
+            revision,
             context: context.clone(),
             settings,
             observer,
@@ -237,6 +242,9 @@ impl MirrorService {
         for path in settings.file.iter().chain([&settings.store]) {
             listen_for_queries(socket, path)?;
         }
+        if let Some(text) = settings.declared_text() {
+            self.declare(socket, text)?;
+        }
         let options = Value::from(settings.arguments());
         let function = if settings.has_tenants {
             "maniac_attach_all"
@@ -258,6 +266,50 @@ impl MirrorService {
         label.is_ready = true;
         socket.ask(&Command::SetLabel(json!(label).to_string()))?;
         Ok(())
+    }
+
+    /// Tells the process what the mirror's file declares. Returns false if that needs an attach.
+    fn declare(&self, socket: &Socket, text: &str) -> Result<bool> {
+        let path = self.settings.config.clone().unwrap_or_default();
+        parse_answer(socket.ask(&Command::Declare {
+            mirror: self.settings.name.clone(),
+            path: path.display().to_string(),
+            text: text.to_owned(),
+        })?)
+    }
+
+    /// Returns the text of `config`, if a reload has changed it.
+    fn take_revision(&self) -> Option<String> {
+        let text = self.revision.replace(None);
+        text.filter(|text| Some(text) != self.settings.declared_text())
+    }
+
+    /// Applies a changed `config` while the mirror runs. Returns false if the process must be
+    /// replaced for it.
+    fn revise(&mut self, socket: &Socket, text: String) -> Result<bool> {
+        match self.declare(socket, &text) {
+            Ok(true) => {
+                self.settings.config_text = Some(text);
+                self.keep_working_settings(Ok(()))?;
+                log(
+                    &self.context,
+                    "info",
+                    &self.name(),
+                    "has its changed configuration",
+                );
+                Ok(true)
+            }
+            Err(failure) if failure.is(Kind::Input) || failure.is(Kind::NotFound) => {
+                let message = format!("{failure}; the previous settings stay in effect");
+                log(&self.context, "error", &self.name(), &message);
+                Ok(true)
+            }
+            outcome => {
+                self.settings.config_text = Some(text);
+                self.has_attached = false;
+                outcome
+            }
+        }
     }
 
     /// Attaches the lake with absolute paths, which readers in other directories can use.
@@ -314,7 +366,7 @@ impl MirrorService {
         let Some(previous) = proven.get(&key) else {
             return Err(failure);
         };
-        let have_changed = format!("{previous:?}") != self.settings();
+        let have_changed = format!("{previous:?}") != format!("{:?}", self.settings);
         let are_rejected = failure.is(Kind::Input) || failure.is(Kind::NotFound);
         if !have_changed || !are_rejected {
             return Err(failure);
@@ -327,10 +379,10 @@ impl MirrorService {
         ))
     }
 
-    /// Returns after a signal, or if the process must be restarted.
+    /// Fails after a signal or a failure of the process. Returns if a reload needs another one.
     fn watch(&mut self, socket: &Socket) -> Result {
         self.observer.state().failure = None;
-        let quack = self.settings.quack.as_ref();
+        let quack = &self.settings.quack.clone();
         let message = match quack {
             Some(quack) => format!("running, at {}", quack.uri()),
             None => "running".to_owned(),
@@ -392,8 +444,33 @@ impl MirrorService {
                 let message = "disconnected Quack's clients: a result exceeded `timeout`";
                 log(&self.context, "error", &self.name(), message);
             }
+            if let Some(text) = self.take_revision()
+                && !self.revise(socket, text)?
+            {
+                return Ok(());
+            }
             signals::sleep(CHECK_INTERVAL)?;
         }
+    }
+
+    /// Runs one process of the mirror. It returns as [`Self::watch`] does.
+    fn run_process(&mut self) -> Result {
+        if let Some(text) = self.take_revision() {
+            self.settings.config_text = Some(text);
+            self.has_attached = false;
+        }
+        let mut duckdb = self.start_process()?;
+        self.observer.state().socket = Some(duckdb.socket.clone());
+        let attached = self.attach(&duckdb);
+        let outcome = match self.keep_working_settings(attached) {
+            Ok(()) => self.watch(&duckdb.socket),
+            Err(failure) => Err(failure),
+        };
+        self.observer.state().socket = None;
+
+        signals::check()?;
+        // If the process has died, its exit status says more than the failed request.
+        outcome.map_err(|failure| duckdb.explain(failure))
     }
 
     /// Returns the kind of error of a mirror that has stopped, if a restart may correct it.
@@ -491,7 +568,15 @@ impl Supervised for MirrorService {
     }
 
     fn settings(&self) -> String {
-        format!("{:?}", self.settings)
+        let mut settings = self.settings.clone();
+        settings
+            .config_text
+            .take_if(|_| self.settings.declared_text().is_some());
+        format!("{settings:?}")
+    }
+
+    fn revision(&self) -> Revision {
+        self.revision.clone()
     }
 
     fn observer(&self) -> Arc<dyn Observer> {
@@ -499,18 +584,9 @@ impl Supervised for MirrorService {
     }
 
     fn start(&mut self) -> Result {
-        let mut duckdb = self.start_process()?;
-        self.observer.state().socket = Some(duckdb.socket.clone());
-        let attached = self.attach(&duckdb);
-        let outcome = match self.keep_working_settings(attached) {
-            Ok(()) => self.watch(&duckdb.socket),
-            Err(failure) => Err(failure),
-        };
-        self.observer.state().socket = None;
-
-        signals::check()?;
-        // If the process has died, its exit status says more than the failed request.
-        outcome.map_err(|failure| duckdb.explain(failure))
+        loop {
+            self.run_process()?;
+        }
     }
 
     fn report(&mut self, failure: Failure) -> Result {

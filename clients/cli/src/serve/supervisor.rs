@@ -10,8 +10,8 @@
 //! Each service has a [`Stop`], which is a child of the supervisor's.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use maniac_base::{Backoff, Kind};
@@ -32,12 +32,28 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from
 /// A start delays the next one by at most this time. Parallel starts add up their buffers.
 const START_DELAY: Duration = Duration::from_millis(50);
 
+/// The newest text of a file whose changes a service applies while it runs.
+#[derive(Clone, Default)]
+pub(crate) struct Revision(Arc<Mutex<Option<String>>>);
+
+impl Revision {
+    /// Stores a text, and returns the one that the service has not taken yet.
+    pub(crate) fn replace(&self, text: Option<String>) -> Option<String> {
+        let mut slot = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        std::mem::replace(&mut slot, text)
+    }
+}
+
 /// A service. Constructing one must have no effect, because a reload discards the unchanged ones.
 pub(crate) trait Supervised: Send {
     /// Identifies the service. Two services of one name never run at once.
     fn name(&self) -> String;
     /// Returns a text that changes if the service must be replaced. It is never shown.
     fn settings(&self) -> String;
+    /// Returns the part of the settings that can change without a replacement.
+    fn revision(&self) -> Revision {
+        Revision::default()
+    }
     /// Returns the source of the service's metrics and health.
     fn observer(&self) -> Arc<dyn Observer>;
     /// Starts the service, or continues a start that has failed. A service that needs a thread may
@@ -62,6 +78,7 @@ pub(crate) type Services = Vec<Box<dyn Supervised>>;
 /// A service that has been launched and has not ended.
 struct Launched {
     settings: String,
+    revision: Revision,
     stop: Stop,
     observer: Arc<dyn Observer>,
 }
@@ -117,6 +134,7 @@ impl Supervisor {
             };
             if let Some(old) = self.launched.get(&service.name()).filter(is_current) {
                 obsolete.remove(&service.name());
+                old.revision.replace(service.revision().replace(None));
                 observers.push(old.observer.clone());
             } else {
                 observers.push(service.observer());
@@ -174,6 +192,7 @@ impl Supervisor {
             let stop = self.stop.child();
             let launched = Launched {
                 settings: service.settings(),
+                revision: service.revision(),
                 stop: stop.clone(),
                 observer: service.observer(),
             };

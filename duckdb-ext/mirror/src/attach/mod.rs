@@ -40,7 +40,7 @@ mod inspection;
 pub(crate) mod named_tables;
 pub(crate) mod overlay;
 mod plan;
-mod predecessor;
+pub(crate) mod predecessor;
 mod refusal;
 pub(crate) mod reload;
 mod request;

@@ -64,6 +64,7 @@ pub(super) fn fork(
     };
     // A table is shared only if no client has altered it and no value is missing from it. A history
     // or an index needs a real table, and `delta::is_possible` rules out a reserved column name.
+    // A hot tier shares no table, and passes on only its definition.
     let can_fork = |table: &MirrorTable| {
         let is_whole = applier.sink().is_intact(table) && !applier.rejects().may_have(&table.name);
         let needs_own_table = table.history().is_some() || table.has_indexes();
@@ -73,7 +74,7 @@ pub(super) fn fork(
         .state()
         .tables
         .iter()
-        .filter(|table| can_fork(table))
+        .filter(|table| applier.hot_tier().is_none() && can_fork(table))
         .map(|table| (**table).clone())
         .collect();
 

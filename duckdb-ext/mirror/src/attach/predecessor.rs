@@ -8,14 +8,16 @@ use maniac_duckdb_host::sessions::Lease;
 use maniac_duckdb_host::{Row, Session, columns};
 use maniac_model::config::Attachment;
 use maniac_model::error::Result;
-use maniac_model::schema::STATE_TABLE;
+use maniac_model::schema::{Mappings, STATE_TABLE};
 use maniac_model::source::Identity;
 use maniac_model::sql::{Name, literal, sql};
 use maniac_sink::state::{self, StateRow};
 use maniac_sink::upgrade::{applied_time, applied_version};
 use maniac_sink::{DATABASE_TYPES, Owner, Target, is_alive};
+use parking_lot::Mutex;
 
 use crate::definition::Definition;
+use crate::mirror::Mirror;
 
 /// A schema from which a mirror may inherit its definition and its histories.
 #[derive(Clone)]
@@ -183,4 +185,25 @@ pub(super) fn other_process(row: &StateRow) -> Option<u32> {
     // A token that cannot be parsed, such as that of a released mirror, names no process.
     let owner = Owner::parse(&row.owner)?;
     is_alive(&owner).then_some(owner.process)
+}
+
+/// Returns the mappings with which a mirror has last run, in its target or elsewhere.
+///
+/// # Errors
+/// Fails if the other databases cannot be read.
+pub fn stored_mappings(session: &Lease, mirror: &Mirror) -> Result<Mappings> {
+    let mirror = mirror.tiers().map_or(mirror, |(_, lake)| lake);
+    let branch = mirror.source.identity();
+    let mut schemas = Predecessor::others(session, &mirror.target, &branch)?;
+    let _lake = mirror.lake_lock.as_deref().map(Mutex::lock);
+    // The attach itself explains a target that cannot be read.
+    let own = state::read(session, &mirror.target)
+        .and_then(|row| Predecessor::read(session, mirror.target.clone(), row, &branch));
+    schemas.extend(own);
+    let newest = schemas
+        .into_iter()
+        .max_by_key(|schema| (schema.attachment.generation, schema.definition.number));
+    Ok(newest
+        .map(|schema| schema.definition.mappings)
+        .unwrap_or_default())
 }

@@ -14,6 +14,7 @@ use maniac_sink::netting::net;
 use maniac_sink::{state, upsert};
 use parking_lot::Mutex;
 
+use super::view_difference;
 use crate::mirror::Mirror;
 
 /// The first mirror's rows, until the transaction is rolled back.
@@ -41,6 +42,9 @@ impl BoundQuery for BranchDifference {
         if fetch == Fetch::Columns {
             // Do not take the lake's lock: the worker may hold it while it binds a view that calls
             // this.
+            if let Some(query) = view_difference::query(&session, from, to, &self.table)? {
+                return session.query_result(&sql!("FROM ({query}) LIMIT 0"));
+            }
             let ((_, old), (_, new)) = self.sides(&session)?;
             return session.query_result(&self.no_rows(&old, &new));
         }
@@ -72,6 +76,9 @@ impl BranchDifference {
         let BranchDifference {
             from, to, table, ..
         } = self;
+        if let Some(query) = view_difference::query(session, from, to, table)? {
+            return session.query_result(&query);
+        }
         let ((before, old), (after, new)) = self.sides(session)?;
         // `u64::MAX` sets no limit on the pages that may differ.
         let differing = to

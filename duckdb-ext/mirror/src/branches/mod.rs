@@ -5,3 +5,4 @@ mod difference;
 
 pub use all_branches::AllBranchesQuery;
 pub use difference::BranchDifference;
+mod view_difference;

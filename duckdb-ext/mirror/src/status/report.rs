@@ -322,7 +322,7 @@ impl Report {
         }
         Err(Error::input(format!(
             "a view has stopped: {}. It restarts when its rows or its query are corrected, and \
-             maniac_view_drop removes it",
+             maniac_view_drop removes it. A served mirror's view is corrected in the file that declares it",
             reasons.join("; ")
         )))
     }

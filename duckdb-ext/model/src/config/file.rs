@@ -45,6 +45,18 @@ pub struct ViewConfig {
 }
 
 impl Config {
+    /// Returns the view with this name, ignoring ASCII case.
+    pub fn view(&self, name: &str) -> Option<&ViewConfig> {
+        let mut views = self.views.0.iter();
+        let (_, view) = views.find(|(other, _)| other.eq_ignore_ascii_case(name))?;
+        Some(view)
+    }
+
+    /// Returns true if there is a mapping for a table, or a view, with this name.
+    pub fn declares(&self, name: &str) -> bool {
+        self.tables.get(name).is_some() || self.view(name).is_some()
+    }
+
     /// Serializes the configuration as TOML.
     pub fn to_text(&self) -> String {
         toml::to_string(self).expect("a configuration consists of tables with plain values")

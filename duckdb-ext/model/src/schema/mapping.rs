@@ -282,6 +282,15 @@ impl Mappings {
         }
     }
 
+    /// Returns these mappings, and those of `others` for the tables that these do not name.
+    #[must_use]
+    pub fn over(&self, mut others: Mappings) -> Mappings {
+        for (table, mapping) in self.iter() {
+            others.set(table, mapping.clone());
+        }
+        others
+    }
+
     /// Returns the mappings without their history tables and soft-delete tables.
     pub fn without_histories(&self) -> Mappings {
         let mut without = Mappings::default();

@@ -27,16 +27,25 @@ pub(crate) fn read(instance: &Instance, given: &str) -> Result<ConfigFile> {
 
 /// If the mirror started at an older schema than the configuration was validated against, waits
 /// for it to catch up and applies the configuration again. Does nothing if the mirror fails
-/// meanwhile. `began` is the version at which the mirror started.
-pub(crate) fn catch_up(file: &ConfigFile, mirror: &Arc<Mirror>, began: Version) -> Result<()> {
+/// meanwhile. `began` is the version at which the mirror started. A served mirror keeps the
+/// mappings that the file lacks.
+pub(crate) fn catch_up(
+    file: &ConfigFile,
+    mirror: &Arc<Mirror>,
+    began: Version,
+    is_served: bool,
+) -> Result<()> {
     let source = &mirror.source;
-    let mappings = file.config.tables.clone();
     let head = source.head()?;
     let is_behind = source.tables(began).ok().as_ref() != Some(&file.schema);
     if !is_behind {
         return Ok(());
     }
     let has_caught_up = mirror.wait(head, TIMEOUT).is_ok();
+    let mut mappings = file.config.tables.clone();
+    if is_served {
+        mappings = mappings.over(mirror.report().mappings);
+    }
     // A mirror that is behind keeps the old mappings of tables that are yet to be renamed or
     // altered, so its mappings may differ from the configured ones.
     if !has_caught_up || mirror.report().mappings == mappings {

@@ -18,6 +18,7 @@ use maniac_sink::Target;
 use super::lake_tier::{self, LakeTier};
 use super::shared_resources::SharedResources;
 use super::{call, config_file, limits};
+use crate::functions::declaration::cancel_evolutions;
 use crate::functions::progress::ProgressLine;
 use crate::functions::time_zone::LocalCall;
 use crate::functions::{access, loaded_tables};
@@ -238,6 +239,12 @@ fn load_and_start(
 
     // Load the tables, the lake tier first.
     let mut options = resolved.mirror_options();
+    // The file of a served mirror decides only what it declares.
+    if instance.declaration_of(&mirror.name).is_some()
+        && let Some(declared) = &mut options.mappings
+    {
+        *declared = declared.over(maniac_mirror::stored_mappings(&session, mirror)?);
+    }
     if let Some(base) = resolved.options.mirror.base_mirror.clone() {
         let instance = instance.clone();
         let find = move |name: &str| instance.mirror(name);
@@ -305,7 +312,11 @@ fn start_companions(
         commit_definition(mirror)?;
     }
     if let Some(file) = config {
-        config_file::catch_up(file, mirror, version)?;
+        let is_served = instance.declaration_of(&mirror.name).is_some();
+        if is_served {
+            cancel_evolutions(mirror, &file.config)?;
+        }
+        config_file::catch_up(file, mirror, version, is_served)?;
         config_file::make_views(file, instance, mirror)?;
     }
     if resolved.options.mirror.routing == Some(true) {

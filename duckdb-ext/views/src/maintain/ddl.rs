@@ -59,9 +59,31 @@ pub struct MaterializedView {
     pub approximate_columns: Vec<Name>,
     /// The columns that are compared as texts, because DuckDB takes 30 days for one month.
     pub interval_columns: Vec<Name>,
+    /// The columns that identify a row: those of a group, or else all.
+    pub key_columns: Vec<Name>,
 }
 
 impl MaterializedView {
+    /// Returns true if the view has the query and the options of a request.
+    pub fn is_defined_by(&self, request: &ViewRequest<'_>) -> bool {
+        self.sql == request.sql
+            && self.refresh == request.refresh
+            && self.is_deferred == request.is_deferred
+            && self.partition_by == request.partition_by
+    }
+
+    /// Returns the expression by which two values of a column are compared.
+    pub fn comparable(&self, name: &Name) -> Sql {
+        if self.approximate_columns.contains(name) {
+            // The factor moves the rounding boundaries of FLOAT away from round decimal numbers.
+            sql!("TRY_CAST(round({}, 9) * pi() AS FLOAT)", ident(name))
+        } else if self.interval_columns.contains(name) {
+            sql!("{}::VARCHAR", ident(name))
+        } else {
+            ident(name)
+        }
+    }
+
     /// Recomputes the view, and returns the numbers of its stored, missing and extra rows.
     ///
     /// # Errors
@@ -76,18 +98,13 @@ impl MaterializedView {
 
     /// Returns the query for the three numbers of [`Self::compare`], as texts in one row.
     pub fn comparison(&self, target: &Target) -> Sql {
-        // The factor moves the rounding boundaries of FLOAT away from round decimal numbers.
-        let approximate = |name: &Name| {
-            sql!(
-                "TRY_CAST(round({}, 9) * pi() AS FLOAT) AS {}",
-                ident(name),
-                ident(name)
-            )
-        };
-        let as_text = |name: &Name| sql!("{0}::VARCHAR AS {0}", ident(name));
-        let approximated = self.approximate_columns.iter().map(approximate);
-        let texts = self.interval_columns.iter().map(as_text);
-        let replaced = approximated.chain(texts).joined(", ");
+        let inexact = self
+            .approximate_columns
+            .iter()
+            .chain(&self.interval_columns);
+        let replaced = inexact
+            .map(|name| sql!("{} AS {}", self.comparable(name), ident(name)))
+            .joined(", ");
         let columns = if replaced.is_empty() {
             Sql::new("*")
         } else {
@@ -144,6 +161,7 @@ impl MaterializedViews {
         let may_round = |step: &StepState| {
             step.plan.has_float_sums()
                 || step.plan.has_varying_average()
+                || (step.plan.row_key.is_some() && step.plan.is_aggregated())
                 || (step.plan.class == Class::Whole && step.plan.keys().is_empty())
         };
         let has_float_sums = view.reads_clock() || view.steps.iter().any(may_round);
@@ -181,6 +199,10 @@ impl MaterializedViews {
             recomputations: view.steps.iter().map(|step| step.recomputations).sum(),
             approximate_columns,
             interval_columns,
+            key_columns: view
+                .plan
+                .as_ref()
+                .map_or(Vec::new(), |plan| plan.key_columns()),
         }
     }
 

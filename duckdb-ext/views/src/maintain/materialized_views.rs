@@ -321,7 +321,11 @@ impl MaterializedViews {
 
         let mut changed = false;
         for index in 0..self.list.len() {
-            let name = self.list[index].name.clone();
+            let view = &self.list[index];
+            if view.state == ViewState::Live && !view.steps.iter().any(|step| step.has_changes) {
+                continue;
+            }
+            let name = view.name.clone();
             self.running = Some(name.clone());
             // This names the view as the session's current work.
             let _announced = sink.connection().session.announce(&name);

@@ -278,8 +278,8 @@ impl View {
         let is_same = self.plan.as_deref().is_none_or(|before| *before == plan)
             && (self.is_awaiting_rows() || self.has_tables_of(&plan, target));
         match self.state {
-            // A view that has just failed would fail again, so do not rebuild it.
-            ViewState::Failed(_) => {}
+            // A view that has just failed would fail again, unless all it lacked was a plan.
+            ViewState::Failed(_) if self.plan.is_some() => {}
             // Such a view has its tables, and needs only the state of its steps.
             ViewState::Live if is_same && self.steps.is_empty() => {
                 self.steps = plan
@@ -324,7 +324,13 @@ impl View {
     /// Drops the view's tables, and gives its name to a view that fails with the reason.
     pub(crate) fn replace_with_error(&mut self, sink: &mut Sink, reason: &str) -> Result<()> {
         // A view that does not exist or bind has no columns that a reader could know.
-        let described = sink.target().describe(sink.session(), &self.name);
+        // A merged one is described by its hot table, because an error of the lake would abort the
+        // transaction.
+        let parts = sink
+            .as_hot_tier()
+            .and_then(|tier| tier.native_parts(&self.name));
+        let table = parts.map_or(self.name.clone(), |[hot, _]| hot);
+        let described = sink.target().describe(sink.session(), &table);
         let columns = described.unwrap_or_default();
         self.drop(sink)?;
         let connection = sink.connection();
@@ -341,7 +347,7 @@ impl View {
         };
         let message = format!(
             "maniac: the view {} has stopped: {reason}. Correct the rows that it reads, or its query \
-             with maniac_view",
+             with maniac_view or in the configuration",
             self.name
         );
         connection.create_error_view(&self.name, &columns, &message)?;

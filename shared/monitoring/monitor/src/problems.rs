@@ -112,12 +112,12 @@ pub fn mirror_problems(status: &MirrorRow) -> Vec<Problem> {
         (
             &status.stopped_tables,
             "tables",
-            "Correct their rows in SQLite, or their mappings with maniac_map.",
+            "Correct their rows in SQLite, or their mappings: in the file that declares them, or else with maniac_map.",
         ),
         (
             &status.stopped_views,
             "materialized views",
-            "Correct or drop them with maniac_view or maniac_view_drop.",
+            "Correct them in the file that declares them, or else with maniac_view or maniac_view_drop.",
         ),
     ];
     for (reasons, noun, advice) in parts {

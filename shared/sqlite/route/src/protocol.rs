@@ -214,6 +214,16 @@ pub enum Command {
     Label,
     /// Returns the status of the process's mirrors. Fails unless this mirror is attached.
     Status(String),
+    /// Says what a served mirror's file declares, which calls may then not change. A mirror that runs
+    /// gets those mappings and views. Returns false if only an attach can apply them.
+    Declare {
+        /// The mirror's name.
+        mirror: String,
+        /// The path of the file, for messages.
+        path: String,
+        /// The content of the file.
+        text: String,
+    },
     /// Returns the sizes of the databases and lakes.
     Storage,
     /// Runs any statement.

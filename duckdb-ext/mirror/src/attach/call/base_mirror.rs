@@ -41,7 +41,7 @@ pub fn fork_of(
         if base_identity.branch_id == identity.branch_id {
             return refuse(format!("it mirrors branch {} itself", base_identity.branch));
         }
-        if base.target.catalog != target.catalog {
+        if base.target.catalog != target.catalog && base.tiers().is_none() {
             let catalog = &base.target.catalog;
             let parameter = base.target.option();
             return refuse(format!(
