@@ -276,14 +276,21 @@ def crashes_and_reloads():
         # A valid one takes effect.
         views.write_text(f"[views.total]\nquery = '{COUNT}'")
         service.send_signal(signal.SIGHUP)
-        logged("mirror app: running", 3)
+        logged("mirror app: has its changed configuration")
         assert insert(db) == one("FROM total")
 
-        # One that fails in DuckDB is replaced by the previous one.
+        # One that fails in DuckDB leaves the previous one.
         views.write_text("[views.total]\nquery = 'SELECT sum(missing) FROM t'")
         service.send_signal(signal.SIGHUP)
         logged("the previous settings stay in effect")
-        logged("mirror app: running", 4)
+        assert insert(db) == one("FROM total")
+        assert children(service) == before
+
+        # With another option the mirror restarts, and then returns to the previous settings.
+        views.write_text(views.read_text() + "\n[ingestion]\nbatch_size = 500")
+        service.send_signal(signal.SIGHUP)
+        logged("the previous settings stay in effect", 2)
+        logged("mirror app: running", 3)
         assert insert(db) == one("FROM total")
 
 

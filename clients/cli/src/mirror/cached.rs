@@ -209,7 +209,9 @@ fn attach(cache: Option<&Cache>, label: &Label, purpose: Purpose<'_>) -> Result<
         Purpose::Query(chosen) => {
             options["time_zone"] = chosen.time_zone.into();
             options["on_mismatch"] = chosen.on_mismatch.into();
-            options["config"] = chosen.inherited.map(|config| &*config.text).into();
+            if let Some(config) = chosen.inherited {
+                options["config"] = config.text.as_str().into();
+            }
             options["wait"] = false.into();
         }
         Purpose::Verification => {
