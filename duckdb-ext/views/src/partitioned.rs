@@ -125,13 +125,13 @@ fn rowid_column(tables: &Tables, name: &Name) -> Option<Name> {
 }
 
 /// Describes a partitioned view as a table, to which the rules of tiers apply. That of a keyed view
-/// has a rowid, and the source name of its first table.
+/// has a rowid, and the source name of its first table. The columns of groups count as computed.
 pub(crate) fn as_tiered_table(plan: &ViewPlan, name: &Name, tables: &Tables) -> MirrorTable {
     let step = &plan.definition;
     let outputs = step.columns.iter().map(|column| OutputColumn {
         name: column.name.clone(),
         expression: ident(&column.name),
-        is_computed: true,
+        is_computed: step.is_aggregated(),
         data_type: column.data_type.clone(),
     });
     let projection = TableProjection {

@@ -51,7 +51,7 @@ def the_file_decides(service):
     assert service.query(states) == [("orders", "Done"), ("totals", "Done")]
 
     service.reload(config("tripled = 'amount * 3'", "max(absent)"), "views.totals")
-    service.reload(config("tripled = 'customer::INT'", "max(tripled)"), "previous settings stay")
+    service.reload(config("tripled = 'customer::INT'", "max(tripled)"), "runs without this change")
     assert totals(service) == ["60", "21"]
 
     service.stop()
@@ -85,7 +85,7 @@ def smoke_a_branch_is_queried_with_the_served_views():
     service.reload(config(total="count(*)"))
     assert totals(service, "--branch", "sale") == ["2", "1"]
     maniac("sql", "shop.maniac", "--branch", "sale", "ALTER TABLE orders DROP COLUMN amount")
-    assert "use --unserved" in service.error("FROM orders", "--branch", "sale")
+    assert "has no column amount" in service.error("FROM orders", "--branch", "sale")
     service.stop()
 
 

@@ -282,14 +282,14 @@ def crashes_and_reloads():
         # One that fails in DuckDB leaves the previous one.
         views.write_text("[views.total]\nquery = 'SELECT sum(missing) FROM t'")
         service.send_signal(signal.SIGHUP)
-        logged("the previous settings stay in effect")
+        logged("the mirror runs without this change")
         assert insert(db) == one("FROM total")
         assert children(service) == before
 
         # With another option the mirror restarts, and then returns to the previous settings.
         views.write_text(views.read_text() + "\n[ingestion]\nbatch_size = 500")
         service.send_signal(signal.SIGHUP)
-        logged("the previous settings stay in effect", 2)
+        logged("the previous settings stay in effect")
         logged("mirror app: running", 3)
         assert insert(db) == one("FROM total")
 

@@ -105,7 +105,7 @@ def smoke_a_fact_table_ages_like_a_table():
 @case
 def a_merged_view_can_be_changed_and_dropped():
     shop = Shop({"facts": FACTS}, aged="orders: 'day'")
-    assert shop.tiers("facts")["hot"] == 20
+    assert shop.tiers("facts") == {"hot": 20, "delta": 0, "warm": 20, "cold": 100}
 
     def define(query):
         shop.app.executescript(f"DROP VIEW facts; CREATE TEMP VIEW facts AS {query}")
@@ -125,6 +125,19 @@ def a_merged_view_can_be_changed_and_dropped():
     shop.duck("CALL maniac_view_drop('shop', 'facts')")
     refused(shop.duck, "FROM hot.shop.facts", "does not exist")
     assert shop.duck("FROM hot.shop._maniac_tiers WHERE table_name LIKE '%facts%'") == []
+
+
+@case
+def sums_that_differ_in_their_last_digit_leave_the_hot_tier():
+    """An updated item is the last of its table in the lake, and keeps its place in the hot tier."""
+    shop = Shop({}, aged="orders: 'day'")
+    shop.app.execute("INSERT INTO items(order_id, quantity) SELECT id, 3 FROM orders")
+    query = FACTS.replace("sum(i.quantity)", "sum(i.quantity / 10)")
+    shop.duck(f"CALL maniac_view('shop', 'facts', '{query}', partition_by := ['day'])")
+    shop.change("UPDATE items SET quantity = 7 WHERE quantity = 1")
+    shop.change("UPDATE items SET quantity = 1 WHERE quantity = 7")
+    tiers = shop.tiers("facts")
+    assert (tiers["hot"], tiers["delta"]) == (20, 0)
 
 
 @case

@@ -300,7 +300,10 @@ impl MirrorService {
                 Ok(true)
             }
             Err(failure) if failure.is(Kind::Input) || failure.is(Kind::NotFound) => {
-                let message = format!("{failure}; the previous settings stay in effect");
+                let message = format!(
+                    "{failure}; the mirror runs without this change and the later ones. Correct \
+                     the file, or it may not start again"
+                );
                 log(&self.context, "error", &self.name(), &message);
                 Ok(true)
             }

@@ -310,19 +310,25 @@ impl<'r> MaintenanceRun<'r> {
         let is_old = |file: &DataFile| {
             file.has_only_null_times || file.times.is_some_and(|(_, newest)| newest <= cutoff_ms)
         };
-        let is_due = |file: &&DataFile| !file.is_in(directory) && is_old(file);
 
         let mut files = self.current_files()?;
         if !self.request.dry_run && self.split_by_age(&files, &rules, cutoff_ms, *age)? {
             files = self.current_files()?;
         }
         for table in self.aged_tables() {
-            let due: Vec<&DataFile> = files
-                .get(&table.name)
-                .into_iter()
-                .flatten()
-                .filter(is_due)
-                .collect();
+            let files_of = |table: &MirrorTable| files.get(&table.name).into_iter().flatten();
+            let mut due = Vec::from_iter(files_of(table).filter(|file| !file.is_in(directory)));
+            match self.dating_table(table, &rules) {
+                Some(first) => {
+                    let recent = files_of(first).filter(|file| !is_old(file));
+                    let recent = Vec::from_iter(recent.map(DataFile::key_range));
+                    due.retain(|file| {
+                        let (min, max) = file.key_range();
+                        recent.iter().all(|keys| keys.1 < min || max < keys.0)
+                    });
+                }
+                None => due.retain(|file| is_old(file)),
+            }
             if !self.request.dry_run {
                 let _bulk = self.lake.connection.session.activity().bulk_work();
                 for file in &due {
@@ -332,6 +338,17 @@ impl<'r> MaintenanceRun<'r> {
             self.report_files(MaintenanceStep::Move, &table.name, due.len() as u64);
         }
         Ok(())
+    }
+
+    /// Returns the first table of a keyed view, if only that has an age column. The view's rows are
+    /// then as old as those with their keys.
+    fn dating_table(&self, view: &MirrorTable, rules: &TierRules) -> Option<&'r MirrorTable> {
+        let has_age = |table: &MirrorTable| rules.age_column.get(&table.name).is_some();
+        if !view.key_is_rowid || has_age(view) {
+            return None;
+        }
+        let first = &*self.tables[self.tables.position(&view.source)?];
+        has_age(first).then_some(first)
     }
 
     /// Separates the old rows of each warm file in which recent ones have held them back for a

@@ -87,6 +87,11 @@ impl DataFile {
         self.rows.saturating_sub(self.deleted)
     }
 
+    /// Returns bounds of the file's rowids, which are the widest if they are unknown.
+    pub(crate) fn key_range(&self) -> (i64, i64) {
+        self.keys.unwrap_or((i64::MIN, i64::MAX))
+    }
+
     /// Estimates the size of the file without its deleted rows.
     pub(crate) fn live_bytes(&self) -> u64 {
         let live_share = self.live() as f64 / self.rows.max(1) as f64;

@@ -9,7 +9,8 @@
 
 use maniac_duckdb_host::Row;
 use maniac_model::error::Result;
-use maniac_model::sql::{Sql, ident, literal, sql};
+use maniac_model::schema::MirrorTable;
+use maniac_model::sql::{Joined, Sql, ident, literal, sql};
 
 use super::merged::MergedTable;
 use crate::delta::GONE;
@@ -41,6 +42,7 @@ impl MergedTable {
             session, target, ..
         }: &Connection,
         lake: &Target,
+        table: &MirrorTable,
         next: &MergedTable,
     ) -> Result<()> {
         let hot = target.table(&self.hot());
@@ -74,7 +76,8 @@ impl MergedTable {
         }
         let differing = session.run(&sql!(
             "CREATE OR REPLACE TEMP TABLE {DIFFERING} AS SELECT DISTINCT {key} \
-             FROM ({weighted}) GROUP BY {columns} HAVING sum({GONE}) <> 0"
+             FROM ({weighted}) GROUP BY {} HAVING sum({GONE}) <> 0",
+            comparable_columns(table)
         ))?;
 
         let differs = sql!("{key} IN (FROM {DIFFERING})");
@@ -163,4 +166,19 @@ impl MergedTable {
         }
         Ok(())
     }
+}
+
+/// Returns the expressions by which rows are compared. The tiers add floating-point numbers in
+/// different orders, so the last digits of a computed one do not count.
+fn comparable_columns(table: &MirrorTable) -> Sql {
+    let columns = table.projection.iter().flat_map(|view| &view.outputs);
+    let comparable = columns.map(|column| {
+        let name = ident(&column.name);
+        if column.is_computed && column.data_type == "DOUBLE" {
+            sql!("printf('%.13e', {name})")
+        } else {
+            name
+        }
+    });
+    comparable.joined(", ")
 }

@@ -90,7 +90,7 @@ impl TieredSink {
                 merged.shrink(self.connection())?;
                 return Ok(TierMoveProgress::Finished);
             }
-            merged.advance(self.connection(), &self.link().lake, &next)?;
+            merged.advance(self.connection(), &self.link().lake, table, &next)?;
             merged = next;
         } else {
             // No row is read from the lake any more, so the hot table replaces the view.
