@@ -6,9 +6,8 @@ use std::sync::Arc;
 
 use libduckdb_sys as ffi;
 use maniac_duckdb_host::sessions::{MIRROR_LIMIT, OWN_SESSIONS};
-use maniac_duckdb_host::{Fault, HandleRegistry, Session};
+use maniac_duckdb_host::{HandleRegistry, Session, fix_settings};
 use maniac_model::error::{Error, Result};
-use maniac_model::sql::sql;
 
 use crate::functions;
 use crate::instance::Instance;
@@ -27,31 +26,11 @@ pub(crate) unsafe extern "C" fn maniac_init_c_api(
     unsafe { maniac_duckdb_host::load(info, access, MIRROR_LIMIT + OWN_SESSIONS, start) }
 }
 
-/// The settings of the extension's own connections. The results of mappings and views must not
-/// depend on the user's settings.
-const FIXED_SETTINGS: [&str; 9] = [
-    // These two exist only if ICU is loaded.
-    "TimeZone = 'UTC'",
-    "Calendar = 'gregorian'",
-    "default_collation = ''",
-    "default_order = 'ASC'",
-    "default_null_order = 'NULLS_LAST'",
-    "scalar_subquery_error_on_multiple_rows = true",
-    "integer_division = false",
-    "ieee_floating_point_ops = true",
-    // A view that no longer binds must not abort the mirror's transaction. Before DuckDB 2.0, this
-    // is the default and there is no such setting.
-    "default_transaction_invalidation_policy = 'SYNTACTIC_ERRORS_DO_NOT_INVALIDATE'",
-];
-
-/// DuckDB 1.5 serializes lambdas in a syntax that it deprecates. DuckDB 2.0 deprecates the setting.
-const LAMBDA_SETTING: &str = "lambda_syntax = 'ENABLE_SINGLE_ARROW'";
-
 /// Sets up the instance with the connections that were opened for it, and registers the SQL
 /// functions.
 fn start(mut sessions: Vec<Session>, handles: Arc<HandleRegistry>) -> Result<()> {
     maniac_logging::init();
-    apply_fixed_settings(&sessions)?;
+    fix_settings(&mut sessions)?;
 
     let registrar = sessions
         .pop()
@@ -59,26 +38,5 @@ fn start(mut sessions: Vec<Session>, handles: Arc<HandleRegistry>) -> Result<()>
     let instance = Instance::start(sessions, handles)?;
     functions::register_all(&registrar, &instance)?;
     instance.sessions.keep(registrar);
-    Ok(())
-}
-
-/// Applies the settings now, because `lock_configuration` may forbid it by a session's first use.
-fn apply_fixed_settings(sessions: &[Session]) -> Result<()> {
-    let mut settings = FIXED_SETTINGS.to_vec();
-    if Fault::PrintsDeprecatedLambdas.is_present() {
-        settings.push(LAMBDA_SETTING);
-    }
-
-    for setting in settings {
-        let statement = sql!("SET SESSION {setting}");
-        for session in sessions {
-            // A setting may not exist in this build of DuckDB, so a failure is no error.
-            if let Err(error) = session.run(&statement) {
-                tracing::debug!(setting, kind = ?error.kind(), "cannot apply a session setting");
-                // Skip the other sessions: each failure makes DuckDB search for similar names.
-                break;
-            }
-        }
-    }
     Ok(())
 }

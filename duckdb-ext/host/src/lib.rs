@@ -41,6 +41,7 @@ mod executor;
 mod exit;
 mod faults;
 mod filter_function;
+mod fixed_settings;
 mod handles;
 mod hold;
 mod hold_function;
@@ -88,6 +89,7 @@ pub use faults::Fault;
 pub use filter_function::{
     FilterFunction, NumberSet, RowFilter, register_filter, register_row_filter,
 };
+pub use fixed_settings::fix_settings;
 pub use handles::{Handle, HandleRegistry};
 pub use hold_function::bind_hold;
 pub use internals::Caller;

@@ -47,6 +47,14 @@ struct CachedPlan {
     runs: u32,
 }
 
+/// A setting that each of the extension's connections must have.
+pub(crate) struct FixedSetting {
+    pub name: &'static str,
+    pub statement: Sql,
+    /// The value as DuckDB shows it.
+    pub shown: Option<String>,
+}
+
 /// One of the extension's connections. One thread uses it at a time.
 ///
 /// Methods that run a statement return [`Error::Database`] if DuckDB fails it or the process is
@@ -66,6 +74,8 @@ pub struct Session {
     /// The location of the instance's reference count, if it has been found.
     pub(super) references: Option<References>,
     pub(super) activity: Arc<Activity>,
+    /// The settings to apply before the first use.
+    pub(super) pending_settings: Option<Arc<[FixedSetting]>>,
 }
 
 // SAFETY: DuckDB's connections may move between threads; `Session` is not `Sync`, so that two never
@@ -96,6 +106,7 @@ impl Session {
             catalog_cache: None,
             references: None,
             activity: Arc::default(),
+            pending_settings: None,
         }
     }
 

@@ -9,6 +9,7 @@ use dashmap::DashMap;
 use maniac_disk::threads;
 use parking_lot::{Condvar, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use crate::fixed_settings::apply_pending;
 use crate::{Activity, Busy, CatalogCache, Session, busy, drop_unless_exiting};
 use maniac_model::error::{Error, Result};
 use maniac_model::sql::{Name, Sql};
@@ -103,13 +104,16 @@ impl Sessions {
         self.state_changed.wait_while(&mut idle, |idle| {
             matches!(idle, Idle::Suspended(_) | Idle::Closing)
         });
-        self.take_from(&mut idle)
+        let lease = self.take_from(&mut idle);
+        drop(idle);
+        lease?.with_settings()
     }
 
     /// Borrows a connection for a running mirror. It must not wait: the pool is suspended until all
     /// mirrors have stopped. Returns `None` if the pool is closed or exhausted.
     pub fn lease_for_mirror(self: &Arc<Self>) -> Option<Lease> {
-        self.take_from(&mut self.idle.lock()).ok()
+        let lease = self.take_from(&mut self.idle.lock());
+        lease.and_then(Lease::with_settings).ok()
     }
 
     fn take_from(self: &Arc<Self>, idle: &mut Idle) -> Result<Lease> {
@@ -214,6 +218,13 @@ impl Sessions {
 }
 
 impl Lease {
+    fn with_settings(mut self) -> Result<Lease> {
+        if let Some(session) = &mut self.session {
+            apply_pending(session)?;
+        }
+        Ok(self)
+    }
+
     /// Runs `work` while no mirror has an open transaction. Queries over all catalogs, such as
     /// `duckdb_tables()`, need this: DuckLake 1.5.5 is not safe against concurrent schema changes
     /// (docs/design/lakes.md#schema-pins). The caller must not hold `Sessions::work`.

@@ -105,14 +105,20 @@ impl Costs {
     fn follow(&self, rows: u64, size: Size) -> u64 {
         // Appended rows count only if they double the table. Otherwise a steady writer would add
         // enough rows during each copy to trigger the next, and the lag would grow with the table.
-        let growth = size.after.saturating_sub(size.before);
+        // The size is that after `size.at` changes, and the later ones are taken to be alike.
+        let scaled = |net: u64| net.saturating_mul(rows) / size.at.clamp(1, rows.max(1));
+        let growth = scaled(size.after.saturating_sub(size.before));
+        let deleted = scaled(size.before.saturating_sub(size.after));
         let rows = if growth < size.before {
             rows.saturating_sub(growth)
         } else {
             rows
         };
+        // A deletion writes no row, so it costs about as much as its decoding.
+        let rewritten = written(rows, size).saturating_sub(deleted);
         rows.saturating_mul(self.decode)
-            .saturating_add(written(rows, size).saturating_mul(self.write))
+            .saturating_add(deleted.min(rows).saturating_mul(self.decode))
+            .saturating_add(rewritten.saturating_mul(self.write))
     }
 
     /// Estimates the nanoseconds for reloading the table.
@@ -137,6 +143,11 @@ fn written(rows: u64, size: Size) -> u64 {
 }
 
 impl CopyCosts {
+    /// Forgets the costs of a backlog that has been read to its end.
+    pub fn end_backlog(&mut self) {
+        self.tables.clear();
+    }
+
     /// Starts a batch. Earlier costs carry over only if the mirror is `behind`.
     pub fn begin(&mut self, behind: bool, costs: &Costs) {
         self.follow_all = std::mem::take(&mut self.follow_next);
@@ -188,6 +199,13 @@ mod tests {
             assert!(copies(costs, 3_000_000, 3_000_000, 0), "delete");
             assert!(copies(costs, 600_000, 3_000_000, 3_000_000));
             assert!(!copies(costs, 100_000, 3_000_000, 3_000_000));
+            assert!(!copies(costs, 300_000, 3_000_000, 2_700_000), "deletions");
+            let earlier = Size {
+                before: 500_000,
+                after: 700_000,
+                at: 200_000,
+            };
+            assert!(!costs.prefer_copy(0, 249_000, earlier), "more new rows");
             assert!(
                 !copies(costs, 1_400_000, 1_600_000, 3_000_000),
                 "new rows that don't double it"

@@ -124,6 +124,7 @@ impl Decision {
         let mut state = router.state.lock();
         // A lookup by unique keys is faster in SQLite than any request to a mirror.
         if program.is_point_read() && !is_hinted {
+            state.point_reads.put(shape, Instant::now());
             return Ok(Decision::by_rule(
                 "it is a point read",
                 state.estimator.choose(shape, &work).costs,

@@ -4,6 +4,7 @@
 //! [`signature`] of its columns, and its parameters packed into one blob.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::Duration;
 
 use maniac_route::{Engine, Stage, StatementText};
 use maniac_sql::{Joined, Sql, sql};
@@ -18,6 +19,8 @@ use crate::values::parameter_names;
 
 /// The function that appends its further arguments to the packed cells in its first one.
 pub const PACK: &str = "_maniac_pack";
+/// A point read's shape is decided again after this time, because its index may have been dropped.
+const POINT_READ_LIFETIME: Duration = Duration::from_secs(1);
 /// A query that is cheaper than this in SQLite gains nothing from a mirror.
 const MIN_ROUTED_MS: f64 = 0.2;
 /// If SQLite is faster for a result of this size, observing its time is not worth a copy of it.
@@ -46,9 +49,17 @@ pub fn rewrite<'c>(
     if text.store_rule().is_some() {
         return None;
     }
+    let Ok(router) = router() else {
+        return Some(sql.to_string());
+    };
+    // A point read with other literals is one too, and need not be compiled.
+    let decided_at = router.state.lock().point_reads.get(&text.shape()).copied();
+    if decided_at.is_some_and(|at| at.elapsed() < POINT_READ_LIFETIME) && text.hint().is_none() {
+        return None;
+    }
     let rewritten = while_reading(db, || {
         // The parameters have no values yet.
-        let decision = Decision::new(&router()?, &text, &[])?;
+        let decision = Decision::new(&router, &text, &[])?;
         if belongs_in_sqlite(&decision) {
             Ok(None)
         } else if decision.tier.is_none() {

@@ -49,6 +49,8 @@ pub struct RouterState {
     pub(crate) programs: LruCache<String, CachedProgram>,
     /// The mirror's refusals, by the shape of their query.
     pub(crate) refusals: LruCache<u64, RefusedShape>,
+    /// The times at which shapes were last found to be point reads.
+    pub(crate) point_reads: LruCache<u64, Instant>,
     /// The last routed queries, newest first.
     pub log: VecDeque<LoggedQuery>,
 }
@@ -71,6 +73,7 @@ impl RouterState {
             estimator: Estimator::new(Tier::Native),
             programs: LruCache::new(CACHED_STATEMENTS),
             refusals: LruCache::new(CACHED_STATEMENTS),
+            point_reads: LruCache::new(CACHED_STATEMENTS),
             log: VecDeque::new(),
         })
     }

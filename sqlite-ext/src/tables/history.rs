@@ -22,6 +22,7 @@ pub(crate) const LOG: TableFunction = TableFunction {
         ("until", ""),
     ],
     filters: &VERSION_FILTERS,
+    is_sorted: true,
     ..TableFunction::new(relations::LOG, log)
 };
 
@@ -35,7 +36,12 @@ fn log(Session { database, .. }: &mut Session, arguments: &Arguments) -> VfsResu
         until: arguments.point("until")?,
         within: versions_within(arguments.filters()),
     };
-    Ok(relations::log(database.store(), branch, selection)?)
+    let read = if arguments.is_descending {
+        relations::log_newest_first
+    } else {
+        relations::log
+    };
+    Ok(read(database.store(), branch, selection)?)
 }
 
 pub(crate) const BLAME: TableFunction = TableFunction {

@@ -25,6 +25,9 @@ use crate::errors::{VfsError, VfsResult, catch_panic};
 use crate::last_error::ErrorSlot;
 use crate::session::Session;
 
+/// The bit of an index number that asks for the rows in descending order.
+const DESCENDING: c_int = 1 << 30;
+
 /// A table-valued function over the connection's store.
 pub(crate) struct TableFunction {
     pub relation: Relation,
@@ -35,6 +38,8 @@ pub(crate) struct TableFunction {
     /// The conditions, as column index and operator, that are pushed down to `rows`. SQLite checks
     /// them again, so `rows` may return extra rows.
     pub filters: &'static [(usize, IndexConstraintOp)],
+    /// True if `rows` sorts by the first column, in the direction that [`Arguments`] has.
+    pub is_sorted: bool,
     /// True if untrusted views may use the function, because it reads only the connection's store.
     pub is_innocuous: bool,
     pub rows: fn(&mut Session, &Arguments) -> VfsResult<Rows>,
@@ -55,6 +60,7 @@ impl TableFunction {
             arguments: &[],
             required: 0,
             filters: &[],
+            is_sorted: false,
             is_innocuous: true,
             rows,
             rows_without_store,
@@ -210,6 +216,18 @@ unsafe impl<'t> VTab<'t> for Table {
                 usage.set_omit(slot < function.arguments.len());
             }
         }
+        let order = Vec::from_iter(
+            info.order_bys()
+                .map(|term| (term.column(), term.is_order_by_desc())),
+        );
+        if let [(0, is_descending)] = order[..]
+            && function.is_sorted
+        {
+            info.set_order_by_consumed(true);
+            if is_descending {
+                plan |= DESCENDING;
+            }
+        }
         info.set_idx_num(plan);
         // A plan with more values is cheaper, so that SQLite prefers it.
         info.set_estimated_cost(1_000_000.0 / f64::from(used + 1));
@@ -220,6 +238,7 @@ unsafe impl<'t> VTab<'t> for Table {
         let arguments = Arguments {
             declared: self.function.arguments,
             values: Vec::new(),
+            is_descending: false,
         };
         Ok(Cursor {
             base: ffi::sqlite3_vtab_cursor::default(),
@@ -259,6 +278,7 @@ unsafe impl VTabCursor for Cursor<'_> {
             }
         }
         self.arguments.values = slots;
+        self.arguments.is_descending = plan & DESCENDING != 0;
 
         let rows = catch_panic(|| {
             if let Some(rows) = (function.rows_without_store)(&self.arguments)? {
@@ -340,6 +360,7 @@ pub(crate) struct Arguments {
     declared: &'static [(&'static str, &'static str)],
     /// A value for each declared argument, and then for each filter.
     values: Vec<Value>,
+    pub is_descending: bool,
 }
 
 impl Arguments {

@@ -51,6 +51,20 @@ impl BatchReader {
         batch_size: usize,
         is_behind: bool,
     ) -> Result<NextBatch> {
+        let batch = self.read_commits(applier, batch_size, is_behind)?;
+        // A later backlog, such as that after a pause, must not pay for this one.
+        if !batch.has_more {
+            self.copy_costs.end_backlog();
+        }
+        Ok(batch)
+    }
+
+    fn read_commits(
+        &mut self,
+        applier: &Applier,
+        batch_size: usize,
+        is_behind: bool,
+    ) -> Result<NextBatch> {
         let limit = if is_behind {
             batch_size.max(CATCH_UP_COMMITS)
         } else {

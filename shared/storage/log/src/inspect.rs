@@ -15,6 +15,7 @@ use crate::entry::{Checked, Header};
 use crate::error::LogError;
 use crate::head::read_stale_head;
 use crate::open_mode::OpenMode;
+use crate::read_ahead::ReadAhead;
 use crate::segment::{self, HEADER, Segment};
 
 /// The summary of an inspection.
@@ -117,8 +118,9 @@ impl SegmentInspector<'_> {
             }
             return Ok(compressed.footer().last);
         }
+        let mut ahead = ReadAhead::default();
         loop {
-            let reason = match segment.check(offset)? {
+            let reason = match ahead.check(segment, offset)? {
                 Checked::Valid(header) if header.version == last.next() => {
                     // In an encrypted store, also verify that the entry has not been altered.
                     self.authenticate(offset, &header, report);

@@ -31,6 +31,7 @@ mod log;
 mod new_entry;
 mod new_segment;
 mod open_mode;
+mod read_ahead;
 mod recover;
 mod reencrypt;
 mod replica;

@@ -51,13 +51,59 @@ pub struct LogOf {
     pub within: (Option<Version>, Option<Version>),
 }
 
+/// The versions in the first and in the largest range that [`log_newest_first`] reads.
+const RANGE_VERSIONS: (u64, u64) = (16, 4096);
+
 /// Returns the selected entries, as far as they are retained.
 ///
 /// # Errors
 /// `BadFilter` or `BadKey` if a condition is invalid. `Store` if the branch or a tag does not
 /// exist, or the log cannot be read.
 pub fn log(store: &Arc<Store>, branch: BranchId, of: LogOf) -> Result<Rows, HistoryError> {
-    let search = LogSearch::new(store, branch, of.table, of.op.as_deref())?;
+    let search = LogSearch::new(store, branch, of.table.clone(), of.op.as_deref())?;
+    let (mut after, up_to) = range_of(store, branch, &of)?;
+    retained(&search, of.key.as_ref(), &mut after, up_to)
+}
+
+/// Like [`log`], in the opposite order. It reads only as far back as the rows are taken.
+///
+/// # Errors
+/// Fails as [`log`] does.
+pub fn log_newest_first(
+    store: &Arc<Store>,
+    branch: BranchId,
+    of: LogOf,
+) -> Result<Rows, HistoryError> {
+    let search = LogSearch::new(store, branch, of.table.clone(), of.op.as_deref())?;
+    let (mut oldest, up_to) = range_of(store, branch, &of)?;
+    // The log can only be read forwards, so read ever larger ranges and reverse each.
+    let mut next_end = Some(up_to.min(store.head()));
+    let mut versions = RANGE_VERSIONS.0;
+    let ranges = std::iter::from_fn(move || {
+        let end = next_end?;
+        let wanted = oldest.max(Version(end.0.saturating_sub(versions)));
+        let mut after = wanted;
+        let rows = retained(&search, of.key.as_ref(), &mut after, end);
+        let rows = rows.and_then(Iterator::collect::<Result<Vec<Row>, _>>);
+        if after > wanted {
+            oldest = after;
+        }
+        next_end = (rows.is_ok() && after > oldest).then_some(after);
+        versions = (versions * 4).min(RANGE_VERSIONS.1);
+        Some(match rows {
+            Ok(rows) => rows.into_iter().rev().map(Ok).collect(),
+            Err(error) => vec![Err(error)],
+        })
+    });
+    Ok(Box::new(ranges.flatten()))
+}
+
+/// Returns the exclusive and the inclusive bound of the selected versions.
+fn range_of(
+    store: &Arc<Store>,
+    branch: BranchId,
+    of: &LogOf,
+) -> Result<(Version, Version), HistoryError> {
     // `since` includes its time, so the log starts after the version of the millisecond before.
     let since = match &of.since {
         Some(point) => match bound(store, branch, point, 1) {
@@ -74,20 +120,29 @@ pub fn log(store: &Arc<Store>, branch: BranchId, of: LogOf) -> Result<Rows, Hist
     };
     // `within` narrows the range further. Its start is exclusive, and its end inclusive.
     let (within_after, within_up_to) = of.within;
-    let mut after = since.max(within_after).unwrap_or(Version(0));
+    let after = since.max(within_after).unwrap_or(Version(0));
     let up_to = within_up_to.map_or(until, |up_to| up_to.min(until));
+    Ok((after, up_to))
+}
 
-    // If the start has been pruned, search again from the oldest retained version.
+/// Returns the rows of a range. If its start has been pruned, `after` moves to the oldest retained
+/// version.
+fn retained(
+    search: &LogSearch,
+    key: Option<&String>,
+    after: &mut Version,
+    up_to: Version,
+) -> Result<Rows, HistoryError> {
     loop {
-        let mut summaries = match of.key.clone() {
-            Some(key) => search.clone().by_key(key, after, up_to)?,
-            None => search.clone().by_table(after, up_to)?,
+        let mut summaries = match key {
+            Some(key) => search.clone().by_key(key.clone(), *after, up_to)?,
+            None => search.clone().by_table(*after, up_to)?,
         };
         match summaries.next() {
             Some(Err(HistoryError::Store(StoreError::HistoryPruned { oldest, .. })))
-                if oldest > after =>
+                if oldest > *after =>
             {
-                after = oldest
+                *after = oldest
             }
             first => {
                 return Ok(Box::new(

@@ -32,7 +32,7 @@ pub use diff_sql::{DIFF_SQL, diff_sql};
 pub use events::{EVENTS, EventsOf, events};
 pub use fsck::{FSCK, fsck};
 pub use functions::{FUNCTIONS, FunctionInfo, functions};
-pub use log::{LOG, LogOf, log};
+pub use log::{LOG, LogOf, log, log_newest_first};
 pub use migrations::{MIGRATIONS, migrations};
 pub use relation::{Field, Relation, Row, Rows, Type};
 pub use remote::{REMOTE, remote};
