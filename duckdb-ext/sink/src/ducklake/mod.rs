@@ -51,7 +51,6 @@ mod vacuum;
 pub use contention::starvation_advice;
 pub use file_pins::FilePins;
 pub use files::CatalogFiles;
-pub(crate) use files::numbers;
 pub use maintenance::MaintainedTables;
 pub use metadata::AUTHOR;
 pub use sink::DuckLakeSink;

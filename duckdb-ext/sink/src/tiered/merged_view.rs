@@ -14,7 +14,6 @@ use maniac_model::sql::{Joined, Sql, ident, literal, sql};
 
 use super::merged::MergedTable;
 use crate::delta::GONE;
-use crate::ducklake::numbers;
 use crate::ranges::Ranges;
 use crate::{Connection, Target};
 
@@ -105,14 +104,13 @@ impl MergedTable {
         }: &Connection,
         lake: &Target,
     ) -> Result<Ranges> {
-        let hidden = numbers(
-            session,
-            &sql!(
-                "SELECT {0}::VARCHAR FROM {1} AS d ORDER BY d.{0}",
-                ident(&self.key),
-                target.table(&self.delta())
-            ),
-        )?;
+        let hidden = session.query(&sql!(
+            "SELECT {0}::VARCHAR FROM {1} AS d ORDER BY d.{0}",
+            ident(&self.key),
+            target.table(&self.delta())
+        ))?;
+        let hidden = hidden.into_iter().map(|row| Row::from(row).get());
+        let hidden = hidden.collect::<Result<Vec<i64>>>()?;
         let catalog = lake.metadata();
         let snapshot = self.snapshot;
         // A file with the changes of several snapshots names the last of them in `partial_max`.

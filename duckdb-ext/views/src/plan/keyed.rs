@@ -5,7 +5,7 @@
 //! its rows, and a hot tier can leave the rows of old keys to the lake.
 
 use super::planner::{Planner, joined_of};
-use super::step_plan::{Class, Cost, Shape, StepPlan, substitute_tables};
+use super::step_plan::{Class, Cost, RowKey, Shape, StepPlan, substitute_tables};
 use crate::parse::error::PlanResult;
 use crate::parse::select::{Grouping, Select};
 use crate::parse::syntax::{
@@ -13,16 +13,6 @@ use crate::parse::syntax::{
 };
 use crate::parse::tree::rewrite_method_calls;
 use maniac_model::sql::{Name, Sql, ident, sql};
-
-/// The key of a keyed step.
-#[derive(Clone, Debug, PartialEq)]
-pub struct RowKey {
-    /// The index among the step's columns.
-    pub column: usize,
-    /// For each source of the join, its column that equals the key, if it has one. A changed row of
-    /// that source then names its key without a join.
-    pub in_sources: Vec<Option<Sql>>,
-}
 
 impl Planner<'_> {
     /// Returns the keyed form of a step, if it has one. `rowid_of` returns a table's rowid column.

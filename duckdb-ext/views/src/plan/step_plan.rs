@@ -12,7 +12,6 @@
 
 use super::aggregation::Aggregation;
 use super::column::{Column, null_row, stored_type};
-use super::keyed::RowKey;
 use crate::parse::from_item::{FromItem, Relation, Size};
 use crate::parse::select::PLACEHOLDER;
 use maniac_duckdb_host::Release;
@@ -107,6 +106,16 @@ pub enum Shape {
     Aggregation(Aggregation),
     /// The query is not decomposed, and always runs in full.
     Whole,
+}
+
+/// The key of a keyed step.
+#[derive(Clone, Debug, PartialEq)]
+pub struct RowKey {
+    /// The index among the step's columns.
+    pub column: usize,
+    /// For each source of the join, its column that equals the key, if it has one. A changed row of
+    /// that source then names its key without a join.
+    pub in_sources: Vec<Option<Sql>>,
 }
 
 /// Describes how the rows of one step are computed and maintained.

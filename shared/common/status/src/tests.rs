@@ -89,8 +89,9 @@ fn a_status_reply_keeps_its_form() {
         "bytes": 9, "files": 1, "mirror": "shop", "rows": 2, "table": "orders", "tier": "warm",
     });
 
-    let reply: StatusReply =
-        round_trip(json!({"mirrors": [mirror], "lacks_memory": false, "tiers": [tier]}));
+    let reply: StatusReply = round_trip(
+        json!({"mirrors": [mirror], "lacks_memory": false, "lacks_credentials": false, "tiers": [tier]}),
+    );
 
     assert_eq!(json!(mirror)["state"], "CatchingUp");
     assert_eq!(reply.mirrors, [mirror]);
