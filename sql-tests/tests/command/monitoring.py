@@ -376,8 +376,9 @@ def real_prometheus():
             manual = (ROOT / "docs/guides/monitoring.md").read_text()
             documented = set(re.findall(r"^\| `(maniac_\w+)` \|", manual, re.MULTILINE))
             # Only a node other than the leader has a last contact. cluster_services.py has
-            # certificates.
+            # certificates, and replicas.py has a lake with a writer and standbys.
             expected = documented - {
+                "maniac_mirror_writer",
                 "maniac_cluster_node_last_contact_seconds",
                 "maniac_cluster_certificate_expires_in_seconds",
             }
