@@ -71,8 +71,8 @@ fn apply(instance: &Instance, mirror: &Arc<Mirror>, file: &ConfigFile) -> Result
 
     // A view may have to give up a column before a mapping removes it. One that needs a new column
     // fails here, and is changed below.
-    for (name, view) in config.views.0.iter().filter(|_| !changed.is_empty()) {
-        if current_view(mirror, name).is_some() {
+    for (name, view) in &config.views.0 {
+        if !changed.is_empty() && current_view(mirror, name).is_some() {
             drop(apply_view(instance, mirror, name, view));
         }
     }
@@ -123,7 +123,8 @@ fn apply_view(instance: &Instance, mirror: &Mirror, name: &str, view: &ViewConfi
     }
 
     let functions = functions(instance)?;
-    let (owned_name, view) = (name.to_owned(), view.clone());
+    let owned_name = name.to_owned();
+    let view = view.clone();
     change(mirror, move |pipeline| {
         let request = request_of(&owned_name, &view)?;
         let applier = &mut pipeline.applier;

@@ -195,12 +195,12 @@ fn tiers(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         }
 
         let is_view = views.iter().any(|view| view.name == table.name);
-        let Some(lake) = inventory.as_ref().and_then(|inventory| {
-            inventory
-                .views
-                .get(&table.name)
-                .or(inventory.table(&table.source).filter(|_| !is_view))
-        }) else {
+        let lake = match &inventory {
+            Some(inventory) if is_view => inventory.views.get(&table.name),
+            Some(inventory) => inventory.table(&table.source),
+            None => None,
+        };
+        let Some(lake) = lake else {
             continue;
         };
         let (cold, warm) = cold_and_warm(&link, lake);

@@ -118,7 +118,10 @@ pub(crate) fn partitioned(
 
 fn rowid_column(tables: &Tables, name: &Name) -> Option<Name> {
     let table = tables.iter().find(|table| table.name == *name)?;
-    let key = table.key_columns().next().filter(|_| table.key_is_rowid)?;
+    if !table.key_is_rowid {
+        return None;
+    }
+    let key = table.key_columns().next()?;
     let columns = table.output_columns();
     let is_shown = columns.iter().any(|(name, _)| **name == key.name);
     is_shown.then(|| key.name.clone())

@@ -82,7 +82,9 @@ def smoke_a_branch_is_queried_with_the_served_views():
     assert totals(service) == ["50", "14"]
     assert "totals does not exist" in service.error("FROM totals", "--branch", "sale", "--unserved")
 
-    service.reload(config(total="count(*)"))
+    # A view that the branch cannot compute does not concern a query with a similar word.
+    maniac("sql", "shop.maniac", "CREATE TABLE later(n)")
+    service.reload(config(total="count(*)") + 'views.tot.query = "FROM later"')
     assert totals(service, "--branch", "sale") == ["2", "1"]
     maniac("sql", "shop.maniac", "--branch", "sale", "ALTER TABLE orders DROP COLUMN amount")
     assert "has no column amount" in service.error("FROM orders", "--branch", "sale")

@@ -75,7 +75,8 @@ fn needed_views(views: Pairs<ViewConfig>, sql: &str) -> Pairs<ViewConfig> {
     let mut needed = Vec::new();
     // A view reads only earlier ones.
     for (name, view) in views.0.into_iter().rev() {
-        if mentions.contains(&name.to_lowercase()) {
+        if has_word(&mentions, &name.to_lowercase()) {
+            mentions += " ";
             mentions += &view.query.to_lowercase();
             let plain = ViewConfig {
                 query: view.query,
@@ -87,4 +88,12 @@ fn needed_views(views: Pairs<ViewConfig>, sql: &str) -> Pairs<ViewConfig> {
         }
     }
     Pairs(needed)
+}
+
+/// Returns true if `text` has `word`, and not only as a part of a longer name.
+fn has_word(text: &str, word: &str) -> bool {
+    let is_letter = |letter: char| letter.is_alphanumeric() || letter == '_';
+    text.match_indices(word).any(|(start, _)| {
+        !text[..start].ends_with(is_letter) && !text[start + word.len()..].starts_with(is_letter)
+    })
 }

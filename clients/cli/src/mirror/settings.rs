@@ -149,7 +149,10 @@ impl MirrorSettings {
 
     /// Returns the content of `config`, unless that belongs to a set of tenants.
     pub(crate) fn declared_text(&self) -> Option<&String> {
-        self.config_text.as_ref().filter(|_| !self.has_tenants)
+        if self.has_tenants {
+            return None;
+        }
+        self.config_text.as_ref()
     }
 
     pub(crate) fn is_local(&self) -> bool {

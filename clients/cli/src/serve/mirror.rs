@@ -385,8 +385,8 @@ impl MirrorService {
     /// Fails after a signal or a failure of the process. Returns if a reload needs another one.
     fn watch(&mut self, socket: &Socket) -> Result {
         self.observer.state().failure = None;
-        let quack = &self.settings.quack.clone();
-        let message = match quack {
+        let quack = self.settings.quack.clone();
+        let message = match &quack {
             Some(quack) => format!("running, at {}", quack.uri()),
             None => "running".to_owned(),
         };
@@ -441,7 +441,7 @@ impl MirrorService {
                 ));
             }
 
-            if let Some(quack) = quack
+            if let Some(quack) = &quack
                 && quack.enforce_timeout(socket)?
             {
                 let message = "disconnected Quack's clients: a result exceeded `timeout`";
@@ -572,9 +572,9 @@ impl Supervised for MirrorService {
 
     fn settings(&self) -> String {
         let mut settings = self.settings.clone();
-        settings
-            .config_text
-            .take_if(|_| self.settings.declared_text().is_some());
+        if settings.declared_text().is_some() {
+            settings.config_text = None;
+        }
         format!("{settings:?}")
     }
 

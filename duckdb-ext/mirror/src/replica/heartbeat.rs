@@ -58,7 +58,7 @@ pub trait Member: Send + Sync {
 
 /// Says how soon a starting replica takes a silent writer for gone.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Patience {
+pub enum JoinMode {
     /// As a standby does.
     Standby,
     /// Within seconds, because the caller waits for current tables.
@@ -137,13 +137,13 @@ impl Replica {
         self: &Arc<Self>,
         session: &Session,
         member: Box<dyn Member>,
-        patience: Patience,
+        join_mode: JoinMode,
     ) -> Result<Seat> {
         self.member.get_or_init(|| member);
         {
             let mut membership = self.membership();
             membership.is_starting = true;
-            membership.is_awaited = patience == Patience::Awaited;
+            membership.is_awaited = join_mode == JoinMode::Awaited;
         }
         finalize_at_exit(self);
         self.table.create(session)?;
@@ -163,7 +163,7 @@ impl Replica {
                 continue;
             }
             // A job must not stand by behind a predecessor that was killed a moment ago.
-            let is_recent = patience == Patience::Standby && writer.age < RENEWAL_INTERVAL * 2;
+            let is_recent = join_mode == JoinMode::Standby && writer.age < RENEWAL_INTERVAL * 2;
             let is_alive = is_recent || self.beat.lock().watch.has_seen_renewal;
             if is_alive && writer.announcement.state != ReplicaState::Starting {
                 break Seat::Beside(describe(&writer));

@@ -1,8 +1,6 @@
 //! Elects the writer among the replicas of a mirror whose lake has its catalog in PostgreSQL.
 //!
-//! A *replica* is one process that has attached the mirror. The *writer* applies commits to the
-//! lake, and each *standby* follows the lake. A *lease* says which replica should be the writer. It
-//! decides only when a standby takes over: the owner in the state row fences the others.
+//! See docs/design/replicas.md.
 //!
 //! ```text
 //!   heartbeat ── renews its row, reads the others ──> maniac_replicas
@@ -17,6 +15,6 @@ mod heartbeat;
 mod lease_watch;
 mod membership;
 
-pub use heartbeat::{Condition, Member, Patience, Replica, Seat};
+pub use heartbeat::{Condition, JoinMode, Member, Replica, Seat};
 pub(crate) use membership::FollowedDefinition;
 pub use membership::ReplicaRole;

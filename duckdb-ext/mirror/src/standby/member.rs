@@ -8,7 +8,7 @@ use maniac_model::error::Result;
 use maniac_sink::ReplicaRow;
 
 use crate::mirror::{DesiredState, Mirror};
-use crate::replica::{Condition, Member, Patience, ReplicaRole};
+use crate::replica::{Condition, JoinMode, Member, ReplicaRole};
 use crate::status::report::TOLERATED_FAILURES;
 
 /// Joins the replicas of a mirror that is about to be attached, if it can have several. It returns
@@ -16,10 +16,10 @@ use crate::status::report::TOLERATED_FAILURES;
 ///
 /// # Errors
 /// Fails if the lake's catalog cannot be written, or if the mirror is detached meanwhile.
-pub fn join(session: &Session, mirror: &Arc<Mirror>, patience: Patience) -> Result<()> {
+pub fn join(session: &Session, mirror: &Arc<Mirror>, join_mode: JoinMode) -> Result<()> {
     if let Some(replica) = &mirror.replica {
         let member = MirrorMember(Arc::downgrade(mirror));
-        replica.join(session, Box::new(member), patience)?;
+        replica.join(session, Box::new(member), join_mode)?;
     }
     Ok(())
 }

@@ -133,10 +133,10 @@ impl LakeTier {
         };
         // A view without a rule ages with its first table.
         for view in views.values_mut().filter(|view| !has_rule(link, view)) {
-            let first = tables
-                .get(&view.table.source)
-                .filter(|_| view.table.key_is_rowid);
-            view.old = first.and_then(|first| first.old.clone());
+            view.old = match tables.get(&view.table.source) {
+                Some(first) if view.table.key_is_rowid => first.old.clone(),
+                _ => None,
+            };
         }
         link.publish(LakeInventory {
             snapshot,

@@ -111,9 +111,11 @@ impl TierPlanner {
             }
             None => None,
         };
-        // A table without a tiering key stays in the hot tier, and so does a view without a key.
-        let tiering_key = TieringKey::of(rules, &lake.table);
-        let Some(tiering_key) = tiering_key.filter(|_| !lake.table.key.is_empty()) else {
+        // A view without a key stays in the hot tier, and so does a table without a tiering key.
+        if lake.table.key.is_empty() {
+            return Ok(Ranges::default());
+        }
+        let Some(tiering_key) = TieringKey::of(rules, &lake.table) else {
             return Ok(Ranges::default());
         };
 

@@ -81,7 +81,9 @@ impl TieredSink {
         if !to_fetch.is_empty() {
             let slice = first_slice(to_fetch, lake, &merged);
             merged.fetch(self.connection(), &self.link().lake, &slice)?;
-        } else if let Some((table, lake)) = both.filter(|_| !desired.is_empty()) {
+        } else if let Some((table, lake)) = both
+            && !desired.is_empty()
+        {
             let mut next = merged.clone();
             next.point_at(table, inventory, lake);
             let slice = first_slice(desired.without(&merged.ranges), Some(lake), &merged);

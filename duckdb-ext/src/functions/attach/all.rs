@@ -8,7 +8,7 @@ use std::sync::{Arc, LazyLock, Weak};
 use maniac_base::Kind;
 use maniac_duckdb_host::{Args, CatalogCache, Function, Parameter, Rows};
 use maniac_mirror::call::{Call, ConfigFile, ResolvedCall, resume_options};
-use maniac_mirror::replica::Patience;
+use maniac_mirror::replica::JoinMode;
 use maniac_mirror::stored::{find_mirrors, mark_moved_sets};
 use maniac_mirror::tenants::{AttachMode, CombinedViews, Scan, TenantHost, TenantSet};
 use maniac_mirror::{Mirror, WorkerPool, overdue};
@@ -49,14 +49,14 @@ fn attach_all(instance: &Arc<Instance>, args: &Args) -> Result<Rows> {
         ));
     }
     let wait = call::wait_of(&call);
-    let patience = call::patience_of(&call);
+    let join_mode = call::join_mode_of(&call);
     let local_call = LocalCall::of("maniac_attach_all", &call.first, args);
     let plan = SetPlan::of_call(instance, call, local_call)?;
     instance.shutdown.guard_files()?;
     let attaching = instance.lock_for_attach(&plan.target.schema);
     let set = match instance.tenant_set(&plan.target.schema) {
         Some(running) => attach_again(running, &plan.definition)?,
-        None => start_set(instance, plan, patience)?,
+        None => start_set(instance, plan, join_mode)?,
     };
     drop(attaching);
 
@@ -235,7 +235,7 @@ fn attach_again(set: Arc<TenantSet>, requested: &TenantDefinition) -> Result<Arc
 fn start_set(
     instance: &Arc<Instance>,
     plan: SetPlan,
-    patience: Patience,
+    join_mode: JoinMode,
 ) -> Result<Arc<TenantSet>> {
     let SetPlan {
         definition,
@@ -246,7 +246,7 @@ fn start_set(
     } = plan;
     instance.check_name_is_free(&target.schema)?;
     let session = instance.sessions.lease()?;
-    let lease = SetLease::take(instance, &session, &target, patience)?;
+    let lease = SetLease::take(instance, &session, &target, join_mode)?;
     stored_set::write(&session, &target, &definition)?;
     instance.directory.add(&target);
     // After a move, mark the old schemas, so that no later process resumes them.

@@ -2,7 +2,7 @@
 
 use maniac_duckdb_host::{Args, Kind, Parameter};
 use maniac_mirror::call::Call;
-use maniac_mirror::replica::Patience;
+use maniac_mirror::replica::JoinMode;
 use maniac_model::config::{self, Arguments, OptionKind, Scope};
 use maniac_model::error::{Error, Result};
 
@@ -82,9 +82,9 @@ pub(crate) fn wait_of(call: &Call) -> Option<WaitOptions> {
 }
 
 /// Returns how soon a call takes the lake from a writer that is silent.
-pub(crate) fn patience_of(call: &Call) -> Patience {
+pub(crate) fn join_mode_of(call: &Call) -> JoinMode {
     match wait_of(call) {
-        Some(_) => Patience::Awaited,
-        None => Patience::Standby,
+        Some(_) => JoinMode::Awaited,
+        None => JoinMode::Standby,
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use maniac_base::Kind;
 use maniac_duckdb_host::Session;
-use maniac_mirror::replica::{Member, Patience, Replica, Seat};
+use maniac_mirror::replica::{JoinMode, Member, Replica, Seat};
 use maniac_model::error::{Error, Result};
 use maniac_sink::Target;
 
@@ -24,13 +24,13 @@ impl SetLease {
         instance: &Instance,
         session: &Session,
         target: &Target,
-        patience: Patience,
+        join_mode: JoinMode,
     ) -> Result<SetLease> {
         let lease = SetLease(Replica::of(target, &instance.sessions));
         let Some(replica) = &lease.0 else {
             return Ok(lease);
         };
-        if let Seat::Beside(writer) = replica.join(session, Box::new(Set), patience)? {
+        if let Seat::Beside(writer) = replica.join(session, Box::new(Set), join_mode)? {
             let message = format!(
                 "{writer} writes the tenants {}, and a set has no standbys: attach it when that process has ended",
                 target.display_name()

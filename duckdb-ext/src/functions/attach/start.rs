@@ -235,7 +235,7 @@ fn load_and_start(
         is_kept: false,
     };
 
-    maniac_mirror::join(&session, mirror, call::patience_of(&resolved.call))?;
+    maniac_mirror::join(&session, mirror, call::join_mode_of(&resolved.call))?;
 
     // Load the tables, the lake tier first.
     let mut options = resolved.mirror_options();
@@ -271,7 +271,11 @@ fn load_and_start(
     let (pipeline, tables) =
         maniac_mirror::attach(session, mirror, options, &progress).map_err(locate)?;
     // A standby may take over as soon as its worker runs, and must then keep the lake's definition.
-    let config = resolved.call.config.as_ref().filter(|_| mirror.is_writer());
+    let config = if mirror.is_writer() {
+        resolved.call.config.as_ref()
+    } else {
+        None
+    };
     drop(progress_line);
     let version = pipeline.applier.version();
     mirror.update(|report| {

@@ -88,9 +88,9 @@ impl Planner<'_> {
         }
         let mut conditions = conditions_on(&select.from_tree, &source.alias);
         conditions.extend(&select.filter_tree);
-        let mut equalities = conditions.into_iter().flat_map(equal_pairs);
-        let name = equalities
-            .find_map(|[one, other]| column_of(other, &source.alias).filter(|_| is_key(one)));
+        let equalities = conditions.into_iter().flat_map(equal_pairs);
+        let mut with_key = equalities.filter(|[one, _]| is_key(one));
+        let name = with_key.find_map(|[_, other]| column_of(other, &source.alias));
         let Some(name) = name.as_ref().map(|name| ident(name)) else {
             return Ok(None);
         };

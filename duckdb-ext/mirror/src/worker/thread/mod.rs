@@ -375,8 +375,12 @@ impl Worker {
             .applier
             .connection()
             .with_continuity(|continuity| continuity.has_failed());
-        // Only a mirror in a lake has a continuity to check, and a standby has no commits in it.
-        let Some(has_failed) = has_failed.filter(|_| !pipeline.applier.is_standby()) else {
+        // A standby has no commits in its lake.
+        if pipeline.applier.is_standby() {
+            return Ok(false);
+        }
+        // Only a mirror in a lake has a continuity to check.
+        let Some(has_failed) = has_failed else {
             return Ok(false);
         };
         if !has_failed && !lake_watch.is_due() {
